@@ -4,12 +4,11 @@
 //! starts again at another one and leaves out the names that the caller has had: it neither fails nor shows a name twice.
 //! A caller that goes back to an earlier offset has not had the names after it: a mount drops what it has fetched ahead.
 
-use std::collections::{HashSet, VecDeque};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
+use mortar_logic::listed::{Listed, retain, set_offset};
 use mortar_set::children::Children;
-use mortar_types::fop::{Dirent, ReaddirpReply};
+use mortar_types::fop::ReaddirpReply;
 use mortar_types::{ChildSet, Context, Errno, Failure, Fd, FileType, Gfid, Outcome, Reply, Request, SubvolId, keys};
 use tokio::time::Instant;
 
@@ -19,63 +18,12 @@ use super::lookup::is_hidden;
 use crate::changelogs::strip_counters;
 use crate::scheme::{Fds, OpenFd};
 
-/// Names remembered per open directory, 8 bytes each. A longer listing fails when its child is lost.
-const SEEN_MAX: usize = 500_000;
-/// How many entries a caller may go back: several times what a mount fetches ahead.
-const LATEST_MAX: usize = 16_384;
-
-/// An entry that was given to the caller.
-struct GivenEntry {
-    /// The offset after the entry, and the child to which that offset belongs.
-    offset: u64,
-    child: Option<SubvolId>,
-    /// The hash of the name, if this entry added it to [`Listing::seen`].
-    added: Option<u64>,
-}
-
 /// The progress of the listing of an open directory.
 #[derive(Default)]
 pub(crate) struct Listing {
     /// The child whose offsets the caller has.
     child: Option<SubvolId>,
-    /// Hashes of the names given out since the start.
-    seen: HashSet<u64>,
-    /// Set when the listing has restarted at another child. Names in `seen` are then skipped.
-    moved: bool,
-    /// The entries given out last, in their order.
-    latest: VecDeque<GivenEntry>,
-}
-
-impl Listing {
-    fn restart(&mut self) {
-        *self = Self::default();
-    }
-
-    /// Takes back the names that were given after `offset`. Returns the offset at which to read the current child: 0 if
-    /// `offset` belongs to a lost one.
-    fn continues_at(&mut self, offset: u64) -> u64 {
-        let Some(at) = self.latest.iter().rposition(|given| given.offset == offset) else { return offset };
-        for hash in self.latest.drain(at + 1..).filter_map(|given| given.added) {
-            self.seen.remove(&hash);
-        }
-        if self.latest[at].child == self.child { offset } else { 0 }
-    }
-
-    /// Whether the caller has not had this name yet.
-    fn is_new(&mut self, entry: &Dirent) -> bool {
-        let mut hasher = DefaultHasher::new();
-        entry.name.hash(&mut hasher);
-        let hash = hasher.finish();
-        if self.moved && self.seen.contains(&hash) {
-            return false;
-        }
-        let added = (self.seen.len() < SEEN_MAX && self.seen.insert(hash)).then_some(hash);
-        if self.latest.len() == LATEST_MAX {
-            self.latest.pop_front();
-        }
-        self.latest.push_back(GivenEntry { offset: entry.offset, child: self.child, added });
-        true
-    }
+    listed: Listed,
 }
 
 pub(crate) struct Listings {
@@ -98,15 +46,21 @@ impl Listings {
         self.children.up_quorum()?;
         let open = self.fds.get(fd)?;
         match &open {
-            Some(open) if offset == 0 => open.listing.lock().restart(),
-            Some(open) => set_offset(&mut request, open.listing.lock().continues_at(offset)),
+            Some(open) if offset == 0 => *open.listing.lock() = Listing::default(),
+            Some(open) => set_offset(&mut request, open.listing.lock().listed.resume(offset)),
             None => {}
         }
         let lister = open.as_ref().and_then(|open| open.listing.lock().child);
         let (mut reply, child) = match lister {
             Some(child) => match self.fds.send_one(ctx, request.clone(), child, open.as_ref(), None).await {
                 Err(failure) if failure.errno == Errno::ENOTCONN && can_move(open.as_deref()) => {
-                    self.list_elsewhere(ctx, gfid, open.as_ref(), Some(child), &mut request).await?
+                    let moved = self.list_elsewhere(ctx, gfid, open.as_ref(), Some(child), &mut request).await?;
+                    if let Some(open) = &open {
+                        let listed = &mut open.listing.lock().listed;
+                        listed.outdate();
+                        listed.resume(offset);
+                    }
+                    moved
                 }
                 outcome => (outcome?, child),
             },
@@ -114,13 +68,12 @@ impl Listings {
             None => self.list_elsewhere(ctx, gfid, open.as_ref(), None, &mut request).await?,
         };
         *self.copies.inodes.get(gfid).listed.lock() = Some(Instant::now());
-        while let Some(next) = self.tidy(gfid, open.as_deref(), &mut reply) {
-            // All entries of this page were filtered out. Fetch the next one: the caller would take an empty page for
-            // the end.
+        while let Some(next) = tidy(gfid, open.as_deref(), &mut reply) {
             set_offset(&mut request, next);
             reply = self.fds.send_one(ctx, request.clone(), child, open.as_ref(), None).await?;
         }
         if let Reply::ReaddirpReply(reply) = &mut reply {
+            reply.entries.iter_mut().for_each(|entry| strip_counters(&mut entry.xdata));
             self.distrust_entries(ctx, gfid, open.as_ref(), child, reply).await;
         }
         Ok(reply)
@@ -181,39 +134,12 @@ impl Listings {
             match self.fds.send_one(ctx, request.clone(), child, open, None).await {
                 Ok(reply) => {
                     if let Some(open) = open {
-                        let mut listing = open.listing.lock();
-                        listing.child = Some(child);
-                        listing.moved |= lost.is_some();
+                        open.listing.lock().child = Some(child);
                     }
                     return Ok((reply, child));
                 }
                 Err(failure) => last = failure,
             }
-        }
-    }
-
-    /// Removes what the caller must not see. When that leaves nothing before the end of the directory, returns the offset to go on
-    /// at.
-    fn tidy(&self, gfid: Gfid, open: Option<&OpenFd>, reply: &mut Reply) -> Option<u64> {
-        let mut listing = open.map(|open| open.listing.lock());
-        let mut shown = |entry: &Dirent| {
-            !is_hidden(gfid, &entry.name) && listing.as_mut().is_none_or(|listing| listing.is_new(entry))
-        };
-        match reply {
-            Reply::ReaddirReply(reply) => {
-                let last = reply.entries.last().map(|entry| entry.offset);
-                reply.entries.retain(shown);
-                last.filter(|_| reply.entries.is_empty() && !reply.eof)
-            }
-            Reply::ReaddirpReply(reply) => {
-                let last = reply.entries.last().map(|entry| entry.entry.offset);
-                reply.entries.retain(|entry| shown(&entry.entry));
-                for entry in &mut reply.entries {
-                    strip_counters(&mut entry.xdata);
-                }
-                last.filter(|_| reply.entries.is_empty() && !reply.eof)
-            }
-            _ => None,
         }
     }
 
@@ -261,14 +187,12 @@ impl Listings {
     }
 }
 
-fn can_move(open: Option<&OpenFd>) -> bool {
-    open.is_some_and(|open| open.listing.lock().seen.len() < SEEN_MAX)
+/// Removes what the caller must not see; see [`retain`].
+fn tidy(gfid: Gfid, open: Option<&OpenFd>, reply: &mut Reply) -> Option<u64> {
+    let mut listing = open.map(|open| open.listing.lock());
+    retain(reply, |entry| !is_hidden(gfid, &entry.name) && listing.as_mut().is_none_or(|it| it.listed.is_new(entry)))
 }
 
-const fn set_offset(request: &mut Request, offset: u64) {
-    match request {
-        Request::Readdir(request) => request.offset = offset,
-        Request::Readdirp(request) => request.offset = offset,
-        _ => {}
-    }
+fn can_move(open: Option<&OpenFd>) -> bool {
+    open.is_some_and(|open| open.listing.lock().listed.is_whole())
 }
