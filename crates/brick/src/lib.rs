@@ -10,7 +10,7 @@
 //! run/             the process: start, signals, the control socket
 //! server/          connections: handshake, fd numbers, counters
 //! options          a volfile as the options of all layers; auth and squash are two of its rules
-//! upcall/          promises to clients, recalls, sole clients, fences
+//! upcall/          promises to clients, recalls, sole clients, evictions
 //! locks/           inodelk, entrylk and POSIX locks
 //! arbiter          the layer of a brick that keeps no contents
 //! store/           performs requests on the disk; done recognises a change that is sent again

@@ -177,7 +177,7 @@ async fn set_volume(
     let promises = options.believes.is_some() && dict.get_i64(keys::PROMISES) == Some(1);
     let many_groups = dict.get_i64(keys::MANY_GROUPS) == Some(1);
     let traces = dict.get_i64(keys::TRACES) == Some(1);
-    let since = dict.get_u64(keys::FENCES).filter(|_| promises);
+    let since = dict.get_u64(keys::EVICTIONS).filter(|_| promises);
     let abilities = Abilities {
         compounds: dict.get_i64(keys::COMPOUNDS) == Some(keys::COMPOUNDS_VERSION),
         leads: dict.get_i64(keys::LEADS) == Some(1),
@@ -233,7 +233,7 @@ fn introduction(options: &Options, attempt: u64, volume_id: Option<Uuid>) -> Dic
     if let Some(believes) = options.believes {
         dict.set(keys::PROMISES, Value::Uint(u64::try_from(believes.as_millis()).unwrap_or(u64::MAX)));
         dict.set(keys::DROPS_MISSING, Value::Int(1));
-        dict.set(keys::FENCES, Value::Int(1));
+        dict.set(keys::EVICTIONS, Value::Int(1));
     }
     if let Some(id) = volume_id {
         dict.set("volume-id", Value::str(id.to_string()));

@@ -15,7 +15,7 @@
 //!     connect, backoff         the handshake, and the pause before the next attempt
 //!     fds                      what is open, to be restored on the next connection
 //!     absence, unsynced        how long the brick is awaited; what a power cut takes from a brick without replicas
-//!     fences, sole             what the brick has said about this client
+//!     evictions, sole          what the brick has said about this client
 //!     host_key                 this host's key, and the keys of the servers that it knows
 //!     own_brick                reads the files of a brick on this machine directly
 //!
@@ -28,8 +28,8 @@ mod absence;
 mod backoff;
 mod brick;
 mod connect;
+pub mod evictions;
 mod fds;
-pub mod fences;
 pub mod getspec;
 pub mod host_key;
 mod link;

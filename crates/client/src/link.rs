@@ -19,8 +19,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::connect::Ready;
+use crate::evictions::{Eviction, Losses};
 use crate::fds::Generation;
-use crate::fences::{Fence, Losses};
 use crate::options::Options;
 use crate::own_brick::OwnBrick;
 use crate::sole::{self, SoleStatus};
@@ -32,14 +32,14 @@ const HEAD_BYTES: usize = 512;
 /// connection at 64 (`rpc.outstanding-rpc-limit`), and an unread ping would make it look dead.
 const CALLS_MAX: usize = 56;
 
-/// How often a request is sent at most if fences refuse it. Each fence needs another second of silence.
+/// How often a request is sent at most if evictions refuse it. Each eviction needs another second of silence.
 const SENT_MAX: u32 = 8;
 
-/// The fences and losses that a connection reports with its requests.
-pub(super) struct FenceState {
-    pub(super) fence: Arc<Fence>,
+/// The evictions and losses that a connection reports with its requests.
+pub(super) struct EvictionState {
+    pub(super) eviction: Arc<Eviction>,
     pub(super) losses: Arc<Losses>,
-    /// Whether this layer resends a request that a fence refused. Not if a layer above takes locks for its changes,
+    /// Whether this layer resends a request that an eviction refused. Not if a layer above takes locks for its changes,
     /// because that layer must lock again first.
     pub(super) resends: bool,
     /// See [`keys::LOCK_SAW_RESTART`].
@@ -64,7 +64,7 @@ pub(super) struct Link {
     pub(super) renewal: Notify,
     slots: Semaphore,
     pub(super) standing: SoleStatus,
-    pub(super) touch: FenceState,
+    pub(super) touch: EvictionState,
     pub(super) began: Moment,
     /// The brick's directory, once it is known to be on this machine.
     own_brick: OnceLock<Arc<OwnBrick>>,
@@ -76,7 +76,7 @@ const fn is_for_owner(request: &Request, errno: Errno) -> bool {
 }
 
 impl Link {
-    pub(super) fn new(ready: Ready, generation: Generation, brick: String, touch: FenceState) -> Self {
+    pub(super) fn new(ready: Ready, generation: Generation, brick: String, touch: EvictionState) -> Self {
         let Ready { connection, endpoint, abilities, many_groups, traces, reconnects, .. } = ready;
         let slots = Semaphore::new(CALLS_MAX);
         Self {
@@ -148,13 +148,13 @@ impl Link {
         let own_brick = self.own_brick.get();
         let asked = own_brick.and_then(|own| own.ask(request));
         let mut outcome = self.send_or_trace(ctx, request).await;
-        let is_fenced =
-            |outcome: &Outcome<Reply>| outcome.as_ref().is_err_and(|failure| failure.errno == Belief::FENCED);
+        let is_evicted =
+            |outcome: &Outcome<Reply>| outcome.as_ref().is_err_and(|failure| failure.errno == Belief::EVICTED);
         for _ in 1..SENT_MAX {
-            if !self.touch.resends || !is_fenced(&outcome) {
+            if !self.touch.resends || !is_evicted(&outcome) {
                 break;
             }
-            // The fence's recall arrived before the refusal, so this attempt carries the new fence.
+            // The eviction's recall arrived before the refusal, so this attempt carries the new eviction.
             outcome = self.send_or_trace(ctx, request).await;
         }
         if let (Some(own), Some(asked), Ok(_)) = (own_brick, asked, &outcome) {
@@ -233,11 +233,11 @@ impl Link {
         // The semaphore is never closed.
         let _slot = if may_wait(kind) { None } else { self.slots.acquire().await.ok() };
         let (procedure, head, payload) = self.encode(ctx, request);
-        // Checked after the encoding. If a fence is heard later, the request does not carry it, and the brick refuses.
+        // Checked after the encoding. If an eviction is heard later, the request does not carry it, and the brick refuses.
         if kind.is_change()
             && (ctx.lock_term.as_ref().is_some_and(LockTerm::has_ended) || self.touch.losses.has_revoked(ctx))
         {
-            return Err(Belief::FENCED.into());
+            return Err(Belief::EVICTED.into());
         }
         let auth = AuthKind::of_fop(ctx, self.many_groups);
         let answered = self.connection.call(procedure, auth, ctx, head, payload).await;
@@ -264,7 +264,7 @@ impl Link {
 
     /// The call for a request: its procedure, its XDR body, and the data behind that.
     fn encode(&self, ctx: &Context, request: &Request) -> (Procedure, BytesMut, Option<Bytes>) {
-        let belief = self.touch.fence.belief(&self.touch.losses, ctx).encode();
+        let belief = self.touch.eviction.belief(&self.touch.losses, ctx).encode();
         let believing = belief.map(|belief| with_belief(request, belief));
         let mut head = Writer::with_capacity(HEAD_BYTES);
         let payload = encode_request(believing.as_ref().unwrap_or(request), &mut head);

@@ -284,7 +284,7 @@ impl Upcalls {
                 self.upwards.tell(upcall);
             }
             Upcall::Recall { ref what, .. } => {
-                if what.iter().any(Recalled::is_fenced) {
+                if what.iter().any(Recalled::is_evicted) {
                     self.connections.children.revoked(id);
                 }
                 let fds = &self.connections.reader.fds;

@@ -87,9 +87,9 @@ pub use returned::Returned;
 /// 600 ms.
 const OTHERS_TELL: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// Limits the attempts of a change that all copies refuse because they have fenced this client. Each further refusal
+/// Limits the attempts of a change that all copies refuse because they have evicted this client. Each further refusal
 /// needs another second of silence from this client.
-const FENCED_MAX: u32 = 8;
+const EVICTED_MAX: u32 = 8;
 
 /// In a failure of a replica set, also from its lead: see [`may_have_met_itself`].
 const REPEAT_REFUSED: &str = "mortar.repeat-refused";
@@ -199,11 +199,11 @@ impl Replicate {
         self.dispatch.filling.prepare(&mut request).await;
         if is_change(ctx, &request) {
             let since = Instant::now();
-            for _ in 1..FENCED_MAX {
+            for _ in 1..EVICTED_MAX {
                 match self.change(ctx, request.clone(), since).await {
-                    // No copy made this attempt: all bricks fenced this client while it was silent, and gave its locks to
+                    // No copy made this attempt: all bricks evicted this client while it was silent, and gave its locks to
                     // others. Retry.
-                    Err(failure) if failure.errno == Belief::FENCED => RepeatId::carry_over(failure, &mut request),
+                    Err(failure) if failure.errno == Belief::EVICTED => RepeatId::carry_over(failure, &mut request),
                     outcome => return outcome,
                 }
             }

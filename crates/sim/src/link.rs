@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mortar_client::fences::{Fence, Losses};
+use mortar_client::evictions::{Eviction, Losses};
 use mortar_client::sole::SoleStatus;
 use mortar_fakes::rng::Rng;
 use mortar_types::fop::{Ipc, Open, Opendir, Release};
@@ -75,7 +75,7 @@ pub struct Link {
     standing: SoleStatus,
     /// Whether the client is paused.
     standstill: Standstill,
-    fence: Mutex<Arc<Fence>>,
+    eviction: Mutex<Arc<Eviction>>,
     losses: Losses,
 }
 
@@ -140,7 +140,7 @@ impl Link {
             first_up: std::sync::OnceLock::new(),
             standing: SoleStatus::default(),
             standstill: Standstill::default(),
-            fence: Mutex::default(),
+            eviction: Mutex::default(),
             losses: Losses::default(),
         });
         link.connect_later(1);
@@ -385,7 +385,7 @@ impl Link {
             let mut state = self.state.lock();
             state.session = Some(session);
             self.losses.add(since);
-            *self.fence.lock() = Arc::default();
+            *self.eviction.lock() = Arc::default();
             state.fds.iter().map(|(fd, file)| (*fd, *file)).collect()
         };
         for (fd, file) in files {
@@ -424,11 +424,11 @@ impl Link {
     /// Handles an upcall of the brick. A recall is acknowledged when the layers above have dropped what it recalls.
     fn hear(self: &Arc<Self>, session: ClientId, upcall: Upcall) {
         match upcall {
-            Upcall::Recall { id, what, .. } if what.iter().any(Recalled::is_fenced) => {
+            Upcall::Recall { id, what, .. } if what.iter().any(Recalled::is_evicted) => {
                 self.standing.recalled();
                 self.tell(Upcall::Recall { id: 0, what, release: RecallGuard::default() });
                 self.losses.add(id);
-                self.fence.lock().hear(id);
+                self.eviction.lock().hear(id);
             }
             Upcall::Recall { id, what, .. } if id != 0 => {
                 let release = RecallGuard::new(RecallReply { link: Arc::downgrade(self), session, id });
@@ -465,7 +465,7 @@ impl Link {
     /// Sends a request on the current session and waits for its answer.
     async fn exchange(self: &Arc<Self>, ctx: &Context, request: Request) -> Outcome<Reply> {
         if request.kind().is_change() && self.losses.has_revoked(ctx) {
-            return Err(Belief::FENCED.into());
+            return Err(Belief::EVICTED.into());
         }
         let (answer, receiver) = oneshot::channel();
         let (call, session) = {
@@ -476,7 +476,7 @@ impl Link {
             state.calls.insert(call, answer);
             (call, session)
         };
-        let mut belief = self.fence.lock().belief(&self.losses, ctx);
+        let mut belief = self.eviction.lock().belief(&self.losses, ctx);
         if self.options.plant == Some(Plant::UnsaidLoss) {
             belief.since = None;
         }

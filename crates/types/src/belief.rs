@@ -1,4 +1,4 @@
-//! What a client knew of a brick when it answered a change itself. The brick checks this after it has fenced the
+//! What a client knew of a brick when it answered a change itself. The brick checks this after it has evicted the
 //! client.
 
 use std::sync::Arc;
@@ -44,16 +44,16 @@ impl Eq for LockTerm {}
 /// What a client knew of a brick when it sent a request.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Belief {
-    /// The number of the last [fence](crate::Recalled::FENCED) that the client has heard of. 0: none.
-    pub fence: u64,
+    /// The number of the last [eviction](crate::Recalled::EVICTED) that the client has heard of. 0: none.
+    pub eviction: u64,
     /// Set if the change was answered before the brick lost contact with the client: the number of changes that the
     /// brick had done by then. Later changes of other clients are newer than this one.
     pub since: Option<u64>,
 }
 
 impl Belief {
-    /// The error for a request that was sent before its client had heard of a fence. Nothing was done.
-    pub const FENCED: Errno = Errno::ESHUTDOWN;
+    /// The error for a request that was sent before its client had heard of an eviction. Nothing was done.
+    pub const EVICTED: Errno = Errno::ESHUTDOWN;
     /// The error for a change that was answered early, if another client has changed the same thing since.
     pub const OVERTAKEN: Errno = Errno::ECANCELED;
 
@@ -62,15 +62,15 @@ impl Belief {
         if self == Self::default() {
             return None;
         }
-        let numbers = [self.fence, u64::from(self.since.is_some()), self.since.unwrap_or(0)];
+        let numbers = [self.eviction, u64::from(self.since.is_some()), self.since.unwrap_or(0)];
         Some(Value::Ptr(numbers.into_iter().flat_map(u64::to_be_bytes).collect::<Vec<_>>().into()))
     }
 
     /// `None`: not what [`Self::encode`] makes.
     pub fn decode(value: &Value) -> Option<Self> {
-        let ([fence, has_since, since], []) = value.as_bytes()?.as_chunks::<8>() else { return None };
-        let [fence, has_since, since] = [fence, has_since, since].map(|number| u64::from_be_bytes(*number));
-        Some(Self { fence, since: (has_since != 0).then_some(since) })
+        let ([eviction, has_since, since], []) = value.as_bytes()?.as_chunks::<8>() else { return None };
+        let [eviction, has_since, since] = [eviction, has_since, since].map(|number| u64::from_be_bytes(*number));
+        Some(Self { eviction, since: (has_since != 0).then_some(since) })
     }
 }
 
@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn a_belief_arrives_as_it_was_sent() {
         assert_eq!(Belief::default().encode(), None);
-        for belief in [Belief { fence: 0, since: Some(0) }, Belief { fence: 7, since: None }] {
+        for belief in [Belief { eviction: 0, since: Some(0) }, Belief { eviction: 7, since: None }] {
             assert_eq!(belief.encode().and_then(|value| Belief::decode(&value)), Some(belief));
         }
         assert_eq!(Belief::decode(&Value::Ptr(vec![0; 23].into())), None);

@@ -139,13 +139,13 @@ pub struct Context {
     /// Within a client: when the change was answered, if that was before the bricks had done it.
     pub answered: Option<Moment>,
     /// Within a client: the term of a lock or claim that the change needs. Once the term has ended, the change is not sent
-    /// and fails with [`Belief::FENCED`].
+    /// and fails with [`Belief::EVICTED`].
     pub lock_term: Option<LockTerm>,
     /// Within a client: when the locks that the request relies on were known to be held. Locks end with their connection,
     /// so a change fails with ENOTCONN, unsent, unless a quorum of its connections is older.
     pub locked_at: Option<Moment>,
     /// Within a client: when the replica set's own lock for this change was known to be held. A brick that has lost touch
-    /// with the client since has revoked it, so the change is not sent there and fails with [`Belief::FENCED`].
+    /// with the client since has revoked it, so the change is not sent there and fails with [`Belief::EVICTED`].
     pub granted_at: Option<Moment>,
     /// Within a client, on LK: the POSIX locks that the owner has on the file. A request that fails restores them.
     pub held: Option<Arc<[Flock]>>,

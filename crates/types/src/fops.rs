@@ -95,7 +95,7 @@ pub enum Upcall {
     /// cache keeps one until it has invalidated its entries. `id`: the brick's number for the recall, 0 if the brick
     /// does not wait for it.
     Recall { id: u64, what: Arc<[Recalled]>, release: RecallGuard },
-    /// The brick has fenced the client that runs in `process`. A mount passes this on to all bricks of the volume
+    /// The brick has evicted the client that runs in `process`. A mount passes this on to all bricks of the volume
     /// ([`crate::keys::IPC_SILENT`]), so that they do not wait for that client one after the other.
     Silent { process: bytes::Bytes },
 }
@@ -146,9 +146,9 @@ impl Recalled {
     pub const SOLE: u32 = 0x1000_0000;
 
     /// On a recall of everything: the client did not answer, so the brick has let others go on without it. Its inodelks
-    /// and entrylks there are lost, and the brick refuses its changes ([`crate::Belief::FENCED`]) until they carry the
+    /// and entrylks there are lost, and the brick refuses its changes ([`crate::Belief::EVICTED`]) until they carry the
     /// number of this recall.
-    pub const FENCED: u32 = 0x0800_0000;
+    pub const EVICTED: u32 = 0x0800_0000;
 
     /// The file has moved to another subvolume. A client that has it open must open it there, while it has a name.
     pub const MOVED: u32 = 0x0400_0000;
@@ -179,13 +179,13 @@ impl Recalled {
         Self { gfid: Gfid::NULL, flags: 0, name: None }
     }
 
-    /// The recall of everything by a brick that has fenced this client.
-    pub const fn fenced() -> Self {
-        Self { gfid: Gfid::NULL, flags: Self::FENCED, name: None }
+    /// The recall of everything by a brick that has evicted this client.
+    pub const fn evicted() -> Self {
+        Self { gfid: Gfid::NULL, flags: Self::EVICTED, name: None }
     }
 
-    pub const fn is_fenced(&self) -> bool {
-        self.flags & Self::FENCED != 0
+    pub const fn is_evicted(&self) -> bool {
+        self.flags & Self::EVICTED != 0
     }
 
     pub const fn is_everything(&self) -> bool {

@@ -81,9 +81,9 @@ pub const SOLE: &str = "mortar.sole";
 /// each under the same key: 1 for yes.
 pub const IPC_CLAIM: i32 = 0x6d6f_0003;
 pub const CLAIM: &str = "mortar.claim";
-/// In SETVOLUME by our own mounts: 1 when they understand [`crate::Recalled::FENCED`]. In the reply of our own bricks:
+/// In SETVOLUME by our own mounts: 1 when they understand [`crate::Recalled::EVICTED`]. In the reply of our own bricks:
 /// how many changes the brick had done at its last contact with this client, which [`crate::Belief::since`] repeats.
-pub const FENCES: &str = "mortar.fences";
+pub const EVICTIONS: &str = "mortar.fences";
 /// On any request of a client that a brick has lost touch with: [`crate::Belief`].
 pub const BELIEF: &str = "mortar.belief";
 /// In the reply to an IPC that asks all bricks: their answers, one behind the other.
@@ -330,7 +330,7 @@ const KNOWN: &[&str] = &[
     ONCE,
     RECALLED,
     NO_REPLY,
-    FENCES,
+    EVICTIONS,
     BELIEF,
     LOCK_DATA,
     UNLOCK_DATA,

@@ -73,7 +73,7 @@ pub mod callback {
     pub const ENTRYLK_CONTENTION: u32 = 11;
     /// Mortar's own, for clients that asked for promises (`mortar_types::keys::PROMISES`).
     pub const RECALL: u32 = 0x6d6f;
-    /// Mortar's own, for clients that understand fences (`mortar_types::keys::FENCES`).
+    /// Mortar's own, for clients that understand evictions (`mortar_types::keys::EVICTIONS`).
     pub const SILENT: u32 = 0x6d70;
 }
 

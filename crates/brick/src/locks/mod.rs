@@ -151,11 +151,11 @@ impl Locks {
         });
     }
 
-    /// Releases the locks that a fenced client has taken for its own use. The client does not know that yet, and asks
-    /// for them again when it learns of the fence.
+    /// Releases the locks that an evicted client has taken for its own use. The client does not know that yet, and asks
+    /// for them again when it learns of the eviction.
     pub(crate) fn revoke(&self, client: ClientId) {
         for shard in &self.shards {
-            self.run(shard, None, |table, now| table.revoke(client, Belief::FENCED, now));
+            self.run(shard, None, |table, now| table.revoke(client, Belief::EVICTED, now));
         }
         self.gate.leave(client);
     }

@@ -255,10 +255,12 @@ impl ClientSession {
                 drops_missing: params.contains(keys::DROPS_MISSING),
                 is_background: is_background(&bound),
                 answers_greetings: params.contains(keys::ANSWERS_GREETINGS),
-                mount: params.contains(keys::FENCES).then(|| connection_name::client(&bound.process_uuid).to_owned()),
+                mount: params
+                    .contains(keys::EVICTIONS)
+                    .then(|| connection_name::client(&bound.process_uuid).to_owned()),
             };
             let since = self.brick.stack.upcall.connect(self.id(), sink, &newcomer);
-            reply.dict = reply.dict.into_dict().with(keys::FENCES, Value::Uint(since)).into();
+            reply.dict = reply.dict.into_dict().with(keys::EVICTIONS, Value::Uint(since)).into();
             *self.bound.write() = Some(Arc::new(bound));
             // A change of the options during the handshake has not found this client among the admitted.
             let newest = self.brick.options();

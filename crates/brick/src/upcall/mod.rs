@@ -24,7 +24,7 @@
 //! memory         which clients may still cache something of an inode
 //! telling        sends recalls and waits for their answers (recalls is the table of unanswered ones)
 //! sole, claims   the only client of the brick; the only client of an inode
-//! fences         clients that are silent or away, and the changes that they may no longer make
+//! evictions      clients that are silent or away, and the changes that they may no longer make
 //! orphans        changes that are still running when their client is given up
 //! moved_files    tells mounts that an open file has moved to another subvolume
 //! removed_files  asks the store to keep removed files that a client may still open
@@ -32,7 +32,7 @@
 
 mod claims;
 mod effects;
-mod fences;
+mod evictions;
 mod memory;
 mod moved_files;
 mod orphans;
@@ -64,7 +64,7 @@ use crate::locks::Locks;
 use crate::store::HoldsFiles;
 use claims::Claims;
 use effects::{Effect, Effects};
-use fences::{ClientFence, Fences};
+use evictions::{ClientEviction, Evictions};
 use memory::{Interest, ViewerTable};
 use orphans::Orphans;
 use recalls::{RecallId, Recalls};
@@ -148,7 +148,7 @@ struct Client {
     drops_missing: bool,
     /// `None` for healers and movers: they do everything under the locks that changes take as well.
     activity: Option<Arc<Activity>>,
-    touch: Arc<ClientFence>,
+    touch: Arc<ClientEviction>,
     /// A healer or mover that answers greetings. It is disconnected if it is silent.
     is_expendable: bool,
 }
@@ -156,7 +156,7 @@ struct Client {
 impl Client {
     /// Whether the brick can go on without the client if it does not answer a greeting.
     fn may_be_given_up(&self) -> bool {
-        self.is_expendable || self.touch.is_fenceable()
+        self.is_expendable || self.touch.is_evictable()
     }
 }
 
@@ -173,11 +173,11 @@ pub struct Newcomer {
     pub is_background: bool,
     /// See [`keys::ANSWERS_GREETINGS`].
     pub answers_greetings: bool,
-    /// The mount's name, the same on all its connections; `None` unless it understands [`Recalled::FENCED`].
+    /// The mount's name, the same on all its connections; `None` unless it understands [`Recalled::EVICTED`].
     pub mount: Option<String>,
 }
 
-/// The layer that keeps promises and claims, fences silent clients, and sends cache invalidations.
+/// The layer that keeps promises and claims, evicts silent clients, and sends cache invalidations.
 pub struct PromiseLayer {
     /// `locks`, as the next layer.
     inner: Arc<dyn Fops>,
@@ -193,7 +193,7 @@ pub struct PromiseLayer {
     /// The clients that may keep locks which no process needs.
     sole: SoleClient,
     claims: Claims,
-    fences: Fences,
+    evictions: Evictions,
     orphans: Orphans,
     changes: Arc<Changes>,
     started: Instant,
@@ -215,7 +215,7 @@ impl PromiseLayer {
             recalls: Recalls::default(),
             sole: SoleClient::default(),
             claims: Claims::new(options.inodes_max.min(KEPT_MAX)),
-            fences: Fences::default(),
+            evictions: Evictions::default(),
             orphans: Orphans::default(),
             changes: Arc::default(),
             started: Instant::now(),
@@ -235,8 +235,8 @@ impl PromiseLayer {
         let promised = newcomer.believes.map(|believes| believes.min(BELIEVED_MAX) + TRAVEL);
         let activity = (!newcomer.is_background).then(Arc::default);
         let mount = newcomer.mount.as_ref().filter(|_| promised.is_some() && activity.is_some());
-        let name = mount.map_or_else(|| fences::unnamed(client), |mount| MountId::of(mount));
-        let (touch, since) = self.fences.connect(name, mount.is_some());
+        let name = mount.map_or_else(|| evictions::unnamed(client), |mount| MountId::of(mount));
+        let (touch, since) = self.evictions.connect(name, mount.is_some());
         let (drops_missing, touch) = (newcomer.drops_missing, Arc::new(touch));
         let (process, is_expendable) = (newcomer.process.clone(), newcomer.is_background && newcomer.answers_greetings);
         self.clients
@@ -261,7 +261,7 @@ impl PromiseLayer {
         let known = self.clients.read().get(&client).cloned();
         if let Some(known) = known {
             // This comes first: requests of other clients that no longer find this client continue without a recall.
-            self.fences.disconnect(&known.touch);
+            self.evictions.disconnect(&known.touch);
             self.clients.write().remove(&client);
             self.orphans.give_up(client);
             self.memory.lock().forget_client(client);
@@ -303,7 +303,7 @@ impl PromiseLayer {
         let reply = self.pass(ctx, request).await?;
         let effects = effects.completed(&reply);
         if is_at_work && let Some(client) = self.clients.read().get(&ctx.client) {
-            self.fences.note(&client.touch, &effects.changes);
+            self.evictions.note(&client.touch, &effects.changes);
         }
         self.note(ctx.client, &effects.seen, Interest::Caches, believes).await;
         effects.notes().for_each(|change| self.changes.note(change));

@@ -55,7 +55,7 @@ impl Recalls {
         }
     }
 
-    /// Ends all waits for a client that has gone or is fenced.
+    /// Ends all waits for a client that has gone or is evicted.
     pub(super) fn give_up(&self, client: ClientId) {
         self.inner.lock().waiting.retain(|(waiting, _), _| *waiting != client);
     }

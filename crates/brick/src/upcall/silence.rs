@@ -24,8 +24,8 @@ const SUSPICIOUS_EVERY: Duration = Duration::from_secs(1);
 const PATIENCE_WITH_REPORTED: Duration = Duration::from_millis(250);
 
 impl PromiseLayer {
-    /// Fences a client that has not answered in time, and reports it to the other mounts.
-    pub(super) fn fence_and_report(&self, silent: ClientId) {
+    /// Evicts a client that has not answered in time, and reports it to the other mounts.
+    pub(super) fn evict_and_report(&self, silent: ClientId) {
         let known = self.clients.read().get(&silent).cloned();
         if let Some(process) = known.filter(is_in_touch).and_then(|client| client.process) {
             let process = Bytes::copy_from_slice(process.as_bytes());
@@ -33,7 +33,7 @@ impl PromiseLayer {
                 other.sink.upcall(Upcall::Silent { process: process.clone() });
             }
         }
-        self.fence(silent);
+        self.evict(silent);
     }
 
     /// Checks a report of a silent process in a task that outlives the request, for the same reason as [`Self::probe`].
@@ -44,7 +44,7 @@ impl PromiseLayer {
         }
     }
 
-    /// Asks the clients of a process that another brick has found silent, and fences those that do not answer.
+    /// Asks the clients of a process that another brick has found silent, and evicts those that do not answer.
     async fn check_reported(&self, process: &[u8]) {
         let is_reported = |client: &Client| client.process.as_deref().is_some_and(|own| own.as_bytes() == process);
         let reported: Vec<ClientId> = {
@@ -55,8 +55,8 @@ impl PromiseLayer {
         for mut greeting in greetings {
             let by = greeting.told + PATIENCE_WITH_REPORTED;
             if !self.recalls.is_answered(&mut greeting, by).await {
-                cov_mark::hit!(reported_client_is_fenced);
-                self.fence(greeting.client);
+                cov_mark::hit!(reported_client_is_evicted);
+                self.evict(greeting.client);
             }
             self.recalls.forget(&greeting);
         }
@@ -90,17 +90,17 @@ impl PromiseLayer {
     }
 
     /// Looks for silent clients in a task that outlives the request. A probe that ended with the request could leave a
-    /// client fenced without telling it, and each later request would begin the wait for a silent client anew.
+    /// client evicted without telling it, and each later request would begin the wait for a silent client anew.
     fn probe(&self, but: ClientId) {
         if let Some(layer) = self.me.upgrade() {
             tokio::spawn(async move { layer.look_for_silent(but).await });
         }
     }
 
-    /// Sends an empty recall to all clients but one, and fences those that do not answer.
+    /// Sends an empty recall to all clients but one, and evicts those that do not answer.
     async fn look_for_silent(&self, but: ClientId) {
         // Another task is already probing the clients.
-        let Ok(_asking) = self.fences.asking.try_lock() else { return };
+        let Ok(_asking) = self.evictions.asking.try_lock() else { return };
         let clients: Vec<ClientId> = {
             let clients = self.clients.read();
             let others = clients.iter().filter(|(id, client)| **id != but && client.may_be_given_up());
@@ -112,5 +112,5 @@ impl PromiseLayer {
 
 /// Whether the client may be given up, and has not been.
 fn is_in_touch(client: &Client) -> bool {
-    client.may_be_given_up() && !client.touch.is_fenced()
+    client.may_be_given_up() && !client.touch.is_evicted()
 }

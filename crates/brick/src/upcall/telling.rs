@@ -121,7 +121,7 @@ impl PromiseLayer {
                         memory.released(*gfid, client, *interest, sent.before);
                     }
                 }
-                RecallOutcome::Nothing => self.fence_and_report(client),
+                RecallOutcome::Nothing => self.evict_and_report(client),
                 RecallOutcome::Life => self.promise_nothing(client),
             }
             self.recalls.forget(&sent.recall);

@@ -151,11 +151,11 @@ impl Mount {
         self.layer.fop(&ctx, lock).await.map(drop).map_err(|failure| failure.errno)
     }
 
-    /// Waits for the next recall that fences this mount, and returns the fence's number.
-    async fn fence(&mut self) -> u64 {
+    /// Waits for the next recall that evicts this mount, and returns the eviction's number.
+    async fn eviction(&mut self) -> u64 {
         loop {
             let Some(Upcall::Recall { id, what, .. }) = self.upcalls.recv().await else { panic!("another upcall") };
-            if what.first().is_some_and(Recalled::is_fenced) {
+            if what.first().is_some_and(Recalled::is_evicted) {
                 return id;
             }
         }
@@ -321,16 +321,16 @@ async fn what_a_silent_client_sends_late_does_not_replace_what_is_newer() {
     let took = begun.elapsed();
     assert!(took < Duration::from_millis(1500), "it holds up others once, and not for {took:?}");
 
-    assert_eq!(silent.write(MADE, Belief::default()).await, Err(Belief::FENCED), "it has not heard yet");
-    let fence = silent.fence().await;
-    let old = Belief { fence, since: Some(fence) };
+    assert_eq!(silent.write(MADE, Belief::default()).await, Err(Belief::EVICTED), "it has not heard yet");
+    let eviction = silent.eviction().await;
+    let old = Belief { eviction, since: Some(eviction) };
     assert_eq!(silent.write(FILE, old).await, Err(Belief::OVERTAKEN));
     assert_eq!(silent.write(MADE, old).await, Ok(()), "nobody else has changed that");
     let (stat, valid) = (Iatt::default(), setattr_valid::MODE);
     let ctx = Context { belief: old, ..silent.ctx.clone() };
     let mode = silent.layer.fop(&ctx, Setattr { gfid: FILE, stat, valid, xdata: None }).await;
     assert!(mode.is_ok(), "only the contents are newer");
-    assert_eq!(silent.write(FILE, Belief { fence, since: None }).await, Ok(()), "it knows what it replaces");
+    assert_eq!(silent.write(FILE, Belief { eviction, since: None }).await, Ok(()), "it knows what it replaces");
 }
 
 #[tokio::test]
@@ -345,8 +345,8 @@ async fn a_silent_client_loses_the_locks_that_it_has_for_itself() {
     silent.lock(LockType::Write).await.unwrap();
     let locked = tokio::time::timeout(Duration::from_secs(2), other.lock(LockType::Write)).await;
     assert_eq!(locked, Ok(Ok(())));
-    assert_eq!(silent.lock(LockType::Write).await, Err(Belief::FENCED));
-    silent.fence().await;
+    assert_eq!(silent.lock(LockType::Write).await, Err(Belief::EVICTED));
+    silent.eviction().await;
 }
 
 /// Each would wait for the other: the early change for the lock, and the unlock for the change.
@@ -419,7 +419,7 @@ async fn a_mount_is_not_told_of_what_a_lead_changes_for_it() {
 }
 
 #[tokio::test]
-async fn a_silent_client_is_fenced_although_the_request_that_began_the_probe_has_ended() {
+async fn a_silent_client_is_evicted_although_the_request_that_began_the_probe_has_ended() {
     let locks = locks_over(Arc::new(Roomy));
     let layer = || PromiseLayer::new(&locks, Arc::new(Holding::default()), UpcallOptions::default());
     // The holder has a layer of its own, so that it is not probed and need not answer in time.
@@ -435,7 +435,7 @@ async fn a_silent_client_is_fenced_although_the_request_that_began_the_probe_has
         holder.lock(LockType::Unlock).await
     };
     assert_eq!(tokio::join!(waiter.lock(LockType::Write), unlock), (Ok(()), Ok(())));
-    tokio::time::timeout(Duration::from_secs(30), silent.fence()).await.expect("the probe runs to its end");
+    tokio::time::timeout(Duration::from_secs(30), silent.eviction()).await.expect("the probe runs to its end");
 }
 
 #[tokio::test(start_paused = true)]
@@ -451,12 +451,12 @@ async fn a_client_that_one_brick_has_found_silent_delays_nobody_at_the_next() {
     let report = writer_at_next.report(writer.reports.try_recv().expect("the first brick names the client"));
     assert_eq!(tokio::join!(writer_at_next.write(FILE, Belief::default()), report).0, Ok(()));
     assert!(begun.elapsed() < Duration::from_millis(500), "{:?}", begun.elapsed());
-    silent_at_next.fence().await;
+    silent_at_next.eviction().await;
     assert!(writer_at_next.reports.try_recv().is_err(), "a report is not passed on again");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reported_client_that_answers_is_not_fenced() {
+async fn a_reported_client_that_answers_is_not_evicted() {
     let layer = layer_over(Arc::new(Roomy), UpcallOptions::default());
     let (reporter, mut reported) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     tokio::join!(reporter.report("2".into()), reported.answer());
@@ -531,7 +531,7 @@ async fn a_write_of_a_lost_client_lands_before_the_next_one_of_the_same_file() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_is_refused_if_its_client_is_fenced_while_it_waits_for_another_client() {
+async fn a_write_is_refused_if_its_client_is_evicted_while_it_waits_for_another_client() {
     let layer = layer_over(Arc::new(Roomy), UpcallOptions::default());
     let [mut sole, silent] = [1, 2].map(|client| Mount::new(&layer, client));
     assert!(sole.is_alone().await);
@@ -540,5 +540,5 @@ async fn a_write_is_refused_if_its_client_is_fenced_while_it_waits_for_another_c
         tokio::time::sleep(Duration::from_millis(400)).await;
         sole.answer().await
     });
-    assert_eq!(written, Err(Belief::FENCED));
+    assert_eq!(written, Err(Belief::EVICTED));
 }

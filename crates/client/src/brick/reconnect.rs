@@ -10,9 +10,9 @@ use super::shared::Shared;
 use super::upcalls::LinkEvents;
 use crate::backoff::Backoff;
 use crate::connect::{self, ConnectError, Ready};
+use crate::evictions::Eviction;
 use crate::fds::Generation;
-use crate::fences::Fence;
-use crate::link::{FenceState, Link};
+use crate::link::{EvictionState, Link};
 use crate::recall_answers::Answers;
 
 /// A connection that lasted this long counts as a success: the next attempt after it is immediate.
@@ -28,13 +28,14 @@ pub(super) async fn keep_connected(shared: Arc<Shared>) {
         let generation = Generation(shared.generations.fetch_add(1, Ordering::Relaxed) + 1);
         let (ended_sender, mut ended) = watch::channel(None);
         let mut options = shared.options.load_full();
-        let (fence, losses) = (Arc::<Fence>::default(), Arc::clone(&shared.losses));
-        let touch = FenceState { fence: Arc::clone(&fence), losses, resends: !options.is_in_set, saw_restart: false };
+        let (eviction, losses) = (Arc::<Eviction>::default(), Arc::clone(&shared.losses));
+        let touch =
+            EvictionState { eviction: Arc::clone(&eviction), losses, resends: !options.is_in_set, saw_restart: false };
         let answers = Arc::<Answers>::default();
         let events = LinkEvents {
             shared: Arc::downgrade(&shared),
             generation,
-            fence,
+            eviction,
             answers: Arc::clone(&answers),
             ended: ended_sender,
         };
@@ -81,7 +82,7 @@ async fn use_connection(
     shared: &Arc<Shared>,
     ready: Ready,
     generation: Generation,
-    touch: FenceState,
+    touch: EvictionState,
     answers: &Answers,
     ended: &mut watch::Receiver<Option<String>>,
 ) -> Option<Arc<Link>> {
@@ -89,7 +90,7 @@ async fn use_connection(
         shared.volume_id.lock().get_or_insert(id);
     }
     let (child_up, place) = (ready.child_up, ready.place.clone());
-    let touch = FenceState { saw_restart: shared.note_return(&ready), ..touch };
+    let touch = EvictionState { saw_restart: shared.note_return(&ready), ..touch };
     if let Some(since) = ready.since {
         shared.losses.add(since);
     }

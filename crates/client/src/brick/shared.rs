@@ -12,8 +12,8 @@ use tokio::sync::{Notify, watch};
 use uuid::Uuid;
 
 use crate::absence::Absence;
+use crate::evictions::Losses;
 use crate::fds::{Fds, Generation};
-use crate::fences::Losses;
 use crate::link::Link;
 use crate::options::Options;
 use crate::state::ConnectionState;

@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use super::shared::Shared;
 use crate::absence::Absence;
 use crate::connect::ConnectError;
+use crate::evictions::Eviction;
 use crate::fds::Generation;
-use crate::fences::Fence;
 use crate::recall_answers::Answers;
 use crate::state::ConnectionState;
 
@@ -23,8 +23,8 @@ use crate::state::ConnectionState;
 pub(super) struct LinkEvents {
     pub(super) shared: Weak<Shared>,
     pub(super) generation: Generation,
-    /// The last fence that was received on this connection.
-    pub(super) fence: Arc<Fence>,
+    /// The last eviction that was received on this connection.
+    pub(super) eviction: Arc<Eviction>,
     pub(super) answers: Arc<Answers>,
     /// Receives the reason when the connection ends.
     pub(super) ended: watch::Sender<Option<String>>,
@@ -38,7 +38,7 @@ impl Events for LinkEvents {
         }
         let Some(shared) = self.shared.upgrade() else { return };
         match Callback::decode(procedure.number, body) {
-            Ok(callback) => shared.callback(self.generation, &self.fence, &self.answers, callback),
+            Ok(callback) => shared.callback(self.generation, &self.eviction, &self.answers, callback),
             Err(error) => tracing::debug!(number = procedure.number, %error, "a callback cannot be read"),
         }
     }
@@ -63,20 +63,20 @@ impl Events for LinkEvents {
 }
 
 impl Shared {
-    fn callback(&self, generation: Generation, fence: &Fence, answers: &Arc<Answers>, callback: Callback) {
+    fn callback(&self, generation: Generation, eviction: &Eviction, answers: &Arc<Answers>, callback: Callback) {
         let Some(upcall) = callback.into_upcall() else { return };
         self.end_ways(generation, &upcall);
         match upcall {
             // The connection stays, but the brick behind it starts or stops serving.
             Upcall::Up => self.child_up(generation),
             Upcall::Down => self.child_down(generation, ConnectError::ChildDown),
-            Upcall::Recall { id, what, .. } if what.iter().any(Recalled::is_fenced) => {
+            Upcall::Recall { id, what, .. } if what.iter().any(Recalled::is_evicted) => {
                 self.forget_standing(generation);
-                // The layers above must drop their caches before any request tells the brick that the fence has
+                // The layers above must drop their caches before any request tells the brick that the eviction has
                 // arrived.
                 self.tell(Upcall::Recall { id: 0, what, release: RecallGuard::default() });
                 self.losses.add(id);
-                fence.hear(id);
+                eviction.hear(id);
             }
             Upcall::Recall { id, what, .. } if id != 0 => {
                 if what.iter().any(|recalled| recalled.gfid.is_null()) {

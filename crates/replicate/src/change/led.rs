@@ -218,7 +218,7 @@ pub(crate) fn is_repeat(request: &Request) -> bool {
     request.xdata().is_some_and(|xdata| xdata.contains(keys::REPEAT))
 }
 
-/// The id of a change whose lead was lost. If the bricks refuse its repeat because they have fenced this client, the
+/// The id of a change whose lead was lost. If the bricks refuse its repeat because they have evicted this client, the
 /// failure carries the id to the next attempt: copies that had the change from the lead would make it twice.
 pub(crate) struct RepeatId(Option<Value>);
 
@@ -228,7 +228,7 @@ impl RepeatId {
     }
 
     pub(crate) fn attach(self, mut failure: Failure) -> Failure {
-        if let Some(id) = self.0.filter(|_| failure.errno == Belief::FENCED) {
+        if let Some(id) = self.0.filter(|_| failure.errno == Belief::EVICTED) {
             failure.xdata.get_or_insert_default().set(keys::ONCE, id);
         }
         failure

@@ -599,14 +599,14 @@ async fn a_brick_that_was_lost_in_a_short_outage_of_the_network_is_waited_for() 
 
 /// The other copy may be one that a heal has just made.
 #[tokio::test(start_paused = true)]
-async fn a_brick_that_has_fenced_this_client_is_not_left_out() {
+async fn a_brick_that_has_evicted_this_client_is_not_left_out() {
     let volume = Volume::new(2);
     let client = volume.client();
     let file = client.file("a").await;
     idle().await;
     let mut refusals = 1..2;
     volume.bricks[1]
-        .set_plan(move |_| refusals.next().map_or(Fault::None, |_| Fault::Fail(mortar_types::Belief::FENCED)));
+        .set_plan(move |_| refusals.next().map_or(Fault::None, |_| Fault::Fail(mortar_types::Belief::EVICTED)));
     client.write(file, 0, "x").await.unwrap();
     assert!(!pending(&volume, &["a"]).contains('1'), "{}", pending(&volume, &["a"]));
     assert_eq!(volume.bricks[1].at(&["a"]).unwrap().data, b"x");

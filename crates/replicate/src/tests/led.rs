@@ -119,7 +119,7 @@ async fn a_change_whose_lead_is_lost_is_made_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_is_made_once_if_its_lead_is_lost_and_its_client_is_fenced() {
+async fn a_change_is_made_once_if_its_lead_is_lost_and_its_client_is_evicted() {
     let volume = Volume::new(2);
     let clients = pair(&volume);
     let files = log(&clients).await;
@@ -128,7 +128,7 @@ async fn a_change_is_made_once_if_its_lead_is_lost_and_its_client_is_fenced() {
     let mut is_first = true;
     volume.bricks[1].set_plan(move |call| {
         let is_refused = has(&call.request, keys::REPEAT) && std::mem::take(&mut is_first);
-        if is_refused { Fault::Fail(mortar_types::Belief::FENCED) } else { Fault::None }
+        if is_refused { Fault::Fail(mortar_types::Belief::EVICTED) } else { Fault::None }
     });
     volume.clear_logs();
     append(&clients[0], files[0], "once").await;

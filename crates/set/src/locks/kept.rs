@@ -582,7 +582,7 @@ fn refuse_revoked(revoked: ChildSet) -> Outcome<()> {
         return Ok(());
     }
     cov_mark::hit!(lock_is_revoked_before_its_change);
-    Err(Belief::FENCED.into())
+    Err(Belief::EVICTED.into())
 }
 
 impl<S: Scheme> Hold<S> {

@@ -82,7 +82,7 @@ async fn append(
     }
     *in_doubt.lock() = None;
     let done = write_at(turn.target(), &turn.base, start, request).await?;
-    if let Some(failure) = done.failure.filter(|failure| failure.errno == Belief::FENCED) {
+    if let Some(failure) = done.failure.filter(|failure| failure.errno == Belief::EVICTED) {
         return Err(failure);
     }
     *in_doubt.lock() = Some(start..done.end);

@@ -21,7 +21,7 @@ use crate::format::Totals;
 use crate::layer::{as_root, is_gone};
 use crate::state::file::Base;
 
-/// How many turns one request may take. After a pause, the fence of each brick can cost one.
+/// How many turns one request may take. After a pause, the eviction of each brick can cost one.
 const TURNS_MAX: usize = 256;
 
 /// The right to change the size of a file. It is given back when this is dropped.
@@ -185,7 +185,7 @@ impl SizeTurn<'_> {
         {
             let mut memory = target.file.memory.lock();
             // After any failure but a refusal, the blocks may have been stored.
-            if !replaced.as_ref().is_err_and(|failure| failure.errno == Belief::FENCED) {
+            if !replaced.as_ref().is_err_and(|failure| failure.errno == Belief::EVICTED) {
                 memory.owed.blocks -= owed;
             }
             memory.is_size_in_doubt = replaced.is_err();

@@ -196,7 +196,7 @@ impl Fops for Link {
         let kind = request.kind();
         let is_late = kind.is_change() && ctx.lock_term.as_ref().is_some_and(LockTerm::has_ended);
         if is_late || self.suffers(Loss::Before(kind)) {
-            return Err(Belief::FENCED.into());
+            return Err(Belief::EVICTED.into());
         }
         if self.suffers(Loss::Stale(kind)) {
             return Err(Errno::ESTALE.into());

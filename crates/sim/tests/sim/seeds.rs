@@ -275,7 +275,7 @@ fn the_only_good_contents_do_not_go_with_their_last_name() {
 /// One brick waits for the client during a rename, and the other two would during the next create.
 #[test]
 fn bricks_do_not_wait_for_a_stalled_client_in_turn() {
-    cov_mark::check!(reported_client_is_fenced);
+    cov_mark::check!(reported_client_is_evicted);
     check_found_with(Scenario::Replicate3, &[2_049_075, 14, 29], "pause", caches);
 }
 

@@ -314,9 +314,9 @@ impl Core {
                 if what.iter().any(Recalled::is_everything) {
                     self.state.lock().unsettled = Some(Instant::now());
                 }
-                // Answer a fence without waiting for the queue: the brick takes no changes until it has the answer.
-                let is_fenced = what.iter().any(Recalled::is_fenced);
-                if let Some(turn) = self.state.lock().recalled(what).filter(|_| !is_fenced) {
+                // Answer an eviction without waiting for the queue: the brick takes no changes until it has the answer.
+                let is_evicted = what.iter().any(Recalled::is_evicted);
+                if let Some(turn) = self.state.lock().recalled(what).filter(|_| !is_evicted) {
                     self.hurry.notify_one();
                     let release = release.clone();
                     self.runtime.spawn(async move {

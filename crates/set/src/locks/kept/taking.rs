@@ -30,16 +30,16 @@ impl<S: Scheme> KeptLocks<S> {
     }
 
     /// Whether the lock may be used without the children in `lacking`. It may not if they are awaited, or if a brick
-    /// has fenced this client: that brick is healthy and may be the only good copy.
+    /// has evicted this client: that brick is healthy and may be the only good copy.
     fn is_enough(&self, lacking: ChildSet, refused: Option<Errno>) -> bool {
-        refused != Some(Belief::FENCED) && !self.children.are_awaited(lacking)
+        refused != Some(Belief::EVICTED) && !self.children.are_awaited(lacking)
     }
 
-    /// Waits for the missing children before locking again. Fails if a brick has fenced this client, so that the whole
+    /// Waits for the missing children before locking again. Fails if a brick has evicted this client, so that the whole
     /// change starts again.
     async fn before_another_try(&self, refused: Option<Errno>) -> Outcome<()> {
-        if refused == Some(Belief::FENCED) {
-            return Err(Belief::FENCED.into());
+        if refused == Some(Belief::EVICTED) {
+            return Err(Belief::EVICTED.into());
         }
         cov_mark::hit!(lock_waits_for_all_after_an_outage);
         self.children.wait_for_all().await;

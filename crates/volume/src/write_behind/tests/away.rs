@@ -101,9 +101,9 @@ async fn an_append_is_there_once_whether_its_answer_or_itself_was_lost() {
     }
 }
 
-/// The brick refuses all changes until the client has answered the fence.
+/// The brick refuses all changes until the client has answered the eviction.
 #[tokio::test]
-async fn a_fence_is_heard_before_the_changes_that_it_holds_up_are_done() {
+async fn an_eviction_is_heard_before_the_changes_that_it_holds_up_are_done() {
     let setting = Setting::new();
     setting.warm_up().await;
     let file = setting.create("a").await.unwrap();
@@ -111,7 +111,7 @@ async fn a_fence_is_heard_before_the_changes_that_it_holds_up_are_done() {
     let held_up = setting.hold_up().await;
     setting.write(file, b"hello").await.unwrap();
     let (tell, told) = oneshot::channel::<()>();
-    let what = [Recalled::fenced()].into();
+    let what = [Recalled::evicted()].into();
     setting.slow.connection.tell(Upcall::Recall { id: 1, what, release: RecallGuard::new(Mutex::new(tell)) });
     assert!(tokio::time::timeout(PATIENCE, told).await.expect("nothing is waited for").is_err());
     drop(held_up);

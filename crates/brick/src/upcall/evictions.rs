@@ -1,8 +1,8 @@
 //! Clients that the brick has lost touch with, because they do not answer or are not connected. The other clients
 //! continue without them.
 //!
-//! A silent client is *fenced*: it loses its promises, its claims and the locks that it took for its own use. Its
-//! changes are refused ([`Belief::FENCED`]) until they carry the number of the fence. The client then resends the
+//! A silent client is *evicted*: it loses its promises, its claims and the locks that it took for its own use. Its
+//! changes are refused ([`Belief::EVICTED`]) until they carry the number of the eviction. The client then resends the
 //! changes that it had answered early, marked as such. The brick performs each unless another client has changed the
 //! same part since ([`Belief::OVERTAKEN`]).
 
@@ -25,71 +25,79 @@ const BEHIND_MAX: usize = 4096;
 
 /// What clients change, and with which of them the brick has lost touch.
 #[derive(Default)]
-pub(super) struct Fences {
-    state: Mutex<FenceTable>,
+pub(super) struct Evictions {
+    state: Mutex<EvictionTable>,
     /// Locked while clients are asked whether they are there.
     pub(super) asking: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
-struct FenceTable {
+struct EvictionTable {
     changes: Overtaken,
     /// By mount: how many changes had been done when the brick was last in touch with it.
     behind: HashMap<MountId, u64>,
 }
 
-/// The fencing state of one client.
+/// Whether and how often a client was evicted.
 #[derive(Debug)]
-pub(super) struct ClientFence {
+pub(super) struct ClientEviction {
     /// The mount, the same for all of its connections.
     mount: MountId,
-    /// The client understands fences.
-    is_fenceable: bool,
-    /// The number of the last fence; 0: none.
-    fence: AtomicU64,
-    /// No request with the current fence number has arrived since the client was fenced or connected.
+    /// The client understands evictions.
+    is_evictable: bool,
+    /// The number of the last eviction; 0: none.
+    eviction: AtomicU64,
+    /// No request with the current eviction number has arrived since the client was evicted or connected.
     is_behind: AtomicBool,
 }
 
-impl Fences {
+impl Evictions {
     /// Registers a new connection. Also returns how many changes were done when the brick was last in touch with its
     /// mount.
-    pub(super) fn connect(&self, mount: MountId, is_fenceable: bool) -> (ClientFence, u64) {
-        let since = if is_fenceable { self.state.lock().lose_touch(mount, 0) } else { 0 };
-        (ClientFence { mount, is_fenceable, fence: AtomicU64::new(0), is_behind: AtomicBool::new(is_fenceable) }, since)
+    pub(super) fn connect(&self, mount: MountId, is_evictable: bool) -> (ClientEviction, u64) {
+        let since = if is_evictable { self.state.lock().lose_touch(mount, 0) } else { 0 };
+        (
+            ClientEviction {
+                mount,
+                is_evictable,
+                eviction: AtomicU64::new(0),
+                is_behind: AtomicBool::new(is_evictable),
+            },
+            since,
+        )
     }
 
-    pub(super) fn disconnect(&self, touch: &ClientFence) {
-        if touch.is_fenceable {
+    pub(super) fn disconnect(&self, touch: &ClientEviction) {
+        if touch.is_evictable {
             let mut state = self.state.lock();
             let done = state.changes.done();
             state.lose_touch(touch.mount, done);
         }
     }
 
-    /// Fences a silent client. Returns the number of the fence; `None` if the client does not understand fences.
-    fn fence(&self, touch: &ClientFence) -> Option<u64> {
-        if !touch.is_fenceable {
+    /// Evicts a silent client. Returns the number of the eviction; `None` if the client does not understand evictions.
+    fn evict(&self, touch: &ClientEviction) -> Option<u64> {
+        if !touch.is_evictable {
             return None;
         }
         let mut state = self.state.lock();
-        // Each fence has a number of its own, above those of all changes so far.
+        // Each eviction has a number of its own, above those of all changes so far.
         state.changes.skip();
-        let fence = state.changes.done();
+        let eviction = state.changes.done();
         debug_assert!(
-            fence > touch.fence.load(Ordering::SeqCst),
-            "a new fence has a higher number than the client's last one"
+            eviction > touch.eviction.load(Ordering::SeqCst),
+            "a new eviction has a higher number than the client's last one"
         );
-        state.lose_touch(touch.mount, fence);
+        state.lose_touch(touch.mount, eviction);
         touch.is_behind.store(true, Ordering::SeqCst);
-        touch.fence.store(fence, Ordering::SeqCst);
-        Some(fence)
+        touch.eviction.store(eviction, Ordering::SeqCst);
+        Some(eviction)
     }
 
-    /// Refuses what a fenced client sent before it learned of the fence.
-    fn admit(&self, touch: &ClientFence, belief: Belief, request: &Request) -> Result<(), Errno> {
-        if belief.fence != touch.fence.load(Ordering::SeqCst) {
-            return if rests_on_belief(request) { Err(Belief::FENCED) } else { Ok(()) };
+    /// Refuses what an evicted client sent before it learned of the eviction.
+    fn admit(&self, touch: &ClientEviction, belief: Belief, request: &Request) -> Result<(), Errno> {
+        if belief.eviction != touch.eviction.load(Ordering::SeqCst) {
+            return if rests_on_belief(request) { Err(Belief::EVICTED) } else { Ok(()) };
         }
         if touch.is_behind.load(Ordering::Relaxed) && touch.is_behind.swap(false, Ordering::SeqCst) {
             self.state.lock().behind.remove(&touch.mount);
@@ -97,30 +105,30 @@ impl Fences {
         Ok(())
     }
 
-    pub(super) fn note(&self, touch: &ClientFence, effects: &[Effect]) {
+    pub(super) fn note(&self, touch: &ClientEviction, effects: &[Effect]) {
         let mut state = self.state.lock();
         effects.iter().filter_map(part).for_each(|part| state.changes.note(part, touch.mount.0));
     }
 
     /// Whether another client has changed any of this after the first `since` changes.
-    fn is_overtaken(&self, touch: &ClientFence, parts: &[ChangedPart<'_>], since: u64) -> bool {
+    fn is_overtaken(&self, touch: &ClientEviction, parts: &[ChangedPart<'_>], since: u64) -> bool {
         let state = self.state.lock();
         parts.iter().any(|part| state.changes.is_overtaken(*part, touch.mount.0, since))
     }
 }
 
-impl ClientFence {
-    pub(super) const fn is_fenceable(&self) -> bool {
-        self.is_fenceable
+impl ClientEviction {
+    pub(super) const fn is_evictable(&self) -> bool {
+        self.is_evictable
     }
 
-    /// Whether the client was fenced, and has not been heard from since.
-    pub(super) fn is_fenced(&self) -> bool {
-        self.fence.load(Ordering::SeqCst) != 0 && self.is_behind.load(Ordering::SeqCst)
+    /// Whether the client was evicted, and has not been heard from since.
+    pub(super) fn is_evicted(&self) -> bool {
+        self.eviction.load(Ordering::SeqCst) != 0 && self.is_behind.load(Ordering::SeqCst)
     }
 }
 
-impl FenceTable {
+impl EvictionTable {
     /// Notes that the brick lost touch with a mount after `done` changes, and returns the count in force: the earliest
     /// one stays until the mount is heard from again.
     fn lose_touch(&mut self, mount: MountId, done: u64) -> u64 {
@@ -131,7 +139,7 @@ impl FenceTable {
     }
 }
 
-/// Whether a fenced client must not send this request: it changes something, takes an inodelk or entrylk, makes a
+/// Whether an evicted client must not send this request: it changes something, takes an inodelk or entrylk, makes a
 /// claim, or asks to be the sole client.
 const fn rests_on_belief(request: &Request) -> bool {
     use FopKind as K;
@@ -163,7 +171,7 @@ impl PromiseLayer {
         let touch = {
             let clients = self.clients.read();
             let Some(client) = clients.get(&ctx.client) else { return Ok(()) };
-            self.fences.admit(&client.touch, ctx.belief, request)?;
+            self.evictions.admit(&client.touch, ctx.belief, request)?;
             if ctx.belief.since.is_none() {
                 return Ok(());
             }
@@ -175,7 +183,7 @@ impl PromiseLayer {
         let mut parts: Vec<ChangedPart<'_>> = effects.changes.iter().filter_map(part).collect();
         // Removing or replacing a file also destroys what other clients have written to it.
         parts.extend(victim.map(ChangedPart::Contents));
-        if self.fences.is_overtaken(&touch, &parts, since) {
+        if self.evictions.is_overtaken(&touch, &parts, since) {
             let (fop, client) = (request.kind().label(), ctx.client.0);
             tracing::warn!(
                 client,
@@ -187,18 +195,18 @@ impl PromiseLayer {
         Ok(())
     }
 
-    /// Refuses what a client that is fenced or gone by now must not do.
+    /// Refuses what a client that is evicted or gone by now must not do.
     pub(super) fn check_touch(&self, ctx: &Context, request: &Request) -> Result<(), Errno> {
         if !rests_on_belief(request) {
             return Ok(());
         }
         let clients = self.clients.read();
-        self.fences.admit(&clients.get(&ctx.client).ok_or(Errno::ENOTCONN)?.touch, ctx.belief, request)
+        self.evictions.admit(&clients.get(&ctx.client).ok_or(Errno::ENOTCONN)?.touch, ctx.belief, request)
     }
 
-    /// Fences a silent client: ends its promises, claims and own locks so that they delay no other client, and tells it
+    /// Evicts a silent client: ends its promises, claims and own locks so that they delay no other client, and tells it
     /// so.
-    pub(super) fn fence(&self, client: ClientId) {
+    pub(super) fn evict(&self, client: ClientId) {
         let Some(known) = self.clients.read().get(&client).cloned() else { return };
         tracing::warn!(
             client = client.0,
@@ -208,19 +216,19 @@ impl PromiseLayer {
             // It has nothing to lose but its locks, and begins its work again on the next connection.
             return known.sink.disconnect();
         }
-        // Fence first, so that no change of the client is admitted between the following steps.
-        let fence = self.fences.fence(&known.touch);
+        // Evict first, so that no change of the client is admitted between the following steps.
+        let eviction = self.evictions.evict(&known.touch);
         self.orphans.give_up(client);
         self.lose(client);
         self.claims.forget_client(client);
         self.sole.end(client);
-        if fence.is_some() {
+        if eviction.is_some() {
             self.locks.revoke(client);
         }
         // Other requests need not wait for their own recalls to run out.
         self.recalls.give_up(client);
-        let recalled = if fence.is_some() { Recalled::fenced() } else { Recalled::everything() };
-        let (id, what) = (fence.unwrap_or(0), [recalled].into());
+        let recalled = if eviction.is_some() { Recalled::evicted() } else { Recalled::everything() };
+        let (id, what) = (eviction.unwrap_or(0), [recalled].into());
         known.sink.upcall(Upcall::Recall { id, what, release: RecallGuard::default() });
     }
 }
@@ -246,36 +254,36 @@ mod tests {
     }
 
     #[test]
-    fn a_fenced_client_changes_nothing_until_it_knows() {
-        let fences = Fences::default();
-        let (touch, _) = fences.connect(MountId(1), true);
+    fn an_evicted_client_changes_nothing_until_it_knows() {
+        let evictions = Evictions::default();
+        let (touch, _) = evictions.connect(MountId(1), true);
         let old = Belief::default();
-        assert_eq!(fences.admit(&touch, old, &write()), Ok(()));
-        let fence = fences.fence(&touch).expect("it understands fences");
+        assert_eq!(evictions.admit(&touch, old, &write()), Ok(()));
+        let eviction = evictions.evict(&touch).expect("it understands evictions");
         let read = Read { gfid: FILE, fd: Fd(1), offset: 0, size: 1, flags: 0, xdata: None }.into();
-        assert_eq!(fences.admit(&touch, old, &write()), Err(Belief::FENCED));
-        assert_eq!(fences.admit(&touch, old, &read), Ok(()));
-        assert_eq!(fences.admit(&touch, Belief { fence, since: None }, &write()), Ok(()));
-        assert!(fences.fence(&touch) > Some(fence), "each has its own number");
+        assert_eq!(evictions.admit(&touch, old, &write()), Err(Belief::EVICTED));
+        assert_eq!(evictions.admit(&touch, old, &read), Ok(()));
+        assert_eq!(evictions.admit(&touch, Belief { eviction, since: None }, &write()), Ok(()));
+        assert!(evictions.evict(&touch) > Some(eviction), "each has its own number");
     }
 
     #[test]
     fn a_mount_hears_since_when_it_was_away() {
-        let (fences, contents) = (Fences::default(), [Effect::new(FILE, SIZE)]);
-        let (other, _) = fences.connect(MountId(2), true);
-        let (touch, since) = fences.connect(MountId(1), true);
+        let (evictions, contents) = (Evictions::default(), [Effect::new(FILE, SIZE)]);
+        let (other, _) = evictions.connect(MountId(2), true);
+        let (touch, since) = evictions.connect(MountId(1), true);
         assert_eq!(since, 0, "nobody knows since when");
-        fences.note(&other, &contents);
-        fences.admit(&touch, Belief::default(), &write()).expect("it is in touch");
-        fences.disconnect(&touch);
-        fences.note(&other, &contents);
+        evictions.note(&other, &contents);
+        evictions.admit(&touch, Belief::default(), &write()).expect("it is in touch");
+        evictions.disconnect(&touch);
+        evictions.note(&other, &contents);
         // The answer is lost, and it connects once more.
-        let (lost, first) = fences.connect(MountId(1), true);
-        fences.disconnect(&lost);
-        fences.note(&other, &contents);
-        let (touch, since) = fences.connect(MountId(1), true);
+        let (lost, first) = evictions.connect(MountId(1), true);
+        evictions.disconnect(&lost);
+        evictions.note(&other, &contents);
+        let (touch, since) = evictions.connect(MountId(1), true);
         assert_eq!((first, since), (1, 1));
-        assert!(fences.is_overtaken(&touch, &[ChangedPart::Contents(FILE)], since));
-        assert!(!fences.is_overtaken(&touch, &[ChangedPart::Contents(Gfid::ROOT)], since));
+        assert!(evictions.is_overtaken(&touch, &[ChangedPart::Contents(FILE)], since));
+        assert!(!evictions.is_overtaken(&touch, &[ChangedPart::Contents(Gfid::ROOT)], since));
     }
 }

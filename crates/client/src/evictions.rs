@@ -37,7 +37,7 @@ impl Losses {
     }
 
     /// Whether the brick has revoked the lock that a change needs ([`Context::granted_at`]). Ask this after
-    /// [`Fence::belief`]: if a fence is heard later, the request does not carry it, and the brick refuses.
+    /// [`Eviction::belief`]: if an eviction is heard later, the request does not carry it, and the brick refuses.
     pub fn has_revoked(&self, ctx: &Context) -> bool {
         ctx.granted_at.is_some_and(|granted| self.since(granted).is_some())
     }
@@ -50,21 +50,21 @@ impl Losses {
     }
 }
 
-/// The number of the last fence that was received on one connection; 0 if none.
+/// The number of the last eviction that was received on one connection; 0 if none.
 #[derive(Default, Debug)]
-pub struct Fence(AtomicU64);
+pub struct Eviction(AtomicU64);
 
-impl Fence {
-    /// Records a fence. Call it after [`Losses::add`].
+impl Eviction {
+    /// Records an eviction. Call it after [`Losses::add`].
     pub fn hear(&self, number: u64) {
         self.0.store(number, Ordering::SeqCst);
     }
 
     /// The [`Belief`] for a request that is sent now.
     pub fn belief(&self, losses: &Losses, ctx: &Context) -> Belief {
-        // Load the fence first: a request that carries the fence must also see its loss.
-        let fence = self.0.load(Ordering::SeqCst);
-        Belief { fence, since: ctx.answered.and_then(|answered| losses.since(answered)) }
+        // Load the eviction first: a request that carries the eviction must also see its loss.
+        let eviction = self.0.load(Ordering::SeqCst);
+        Belief { eviction, since: ctx.answered.and_then(|answered| losses.since(answered)) }
     }
 }
 
