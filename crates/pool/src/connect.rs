@@ -26,13 +26,18 @@ pub(crate) fn with_keys(node: &Node, volume: &Volume, volfile: &str) -> Result<S
         .ok_or_else(|| Error::internal("the volfile cannot hold the path of the node's key"))
 }
 
-/// Begins to connect to the volume's bricks with heald's `volfile`. The bricks know this client by the name `process`.
-/// Their hosts' daemons listen on `port`.
+/// Begins to connect to the volume's bricks with heald's `volfile`. Their hosts' daemons listen on `port`.
 ///
 /// # Errors
 /// When the volfile cannot be run.
-pub(crate) fn as_healer(port: u16, process: &'static str, volume: &str, volfile: &str) -> Result<Graph, Error> {
-    graph(port, volfile, GraphOptions::new(process, format!("shd/{volume}")))
+pub(crate) fn as_healer(port: u16, volume: &str, volfile: &str) -> Result<Graph, Error> {
+    graph(port, volfile, GraphOptions::new("glfsheal", format!("shd/{volume}")))
+}
+
+/// As [`as_healer`], but a brick that is silent for a second is down, whatever `network.ping-timeout` says.
+pub(crate) fn as_watcher(port: u16, volume: &str, volfile: &str) -> Result<Graph, Error> {
+    let options = GraphOptions::new("mortard", format!("shd/{volume}"));
+    graph(port, volfile, GraphOptions { ping_timeout: Some(Duration::from_secs(1)), ..options })
 }
 
 fn graph(port: u16, volfile: &str, mut options: GraphOptions) -> Result<Graph, Error> {

@@ -9,6 +9,7 @@ use mortar_api::heal::NodeProgress;
 use mortar_api::heal::SubvolumeCrawls;
 use mortar_api::status::HealReport;
 use mortar_logic::pace::throttle::{Level, PaceLimits, Throttle};
+use mortar_logic::pool::sighting::FOUND_WITHIN;
 use mortar_replicate::fence::BELIEVED_FOR;
 use mortar_replicate::witness;
 use mortar_types::fop::{Getxattr, Removexattr};
@@ -46,9 +47,6 @@ const INDEX_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// the rest.
 const RESTS_PER_SWEEP: u32 = 20;
 
-/// The wait before a fence is lifted. GlusterFS's clients retry a lost brick every 3 s, and must use the brick from the
-/// first step of the lifting on.
-const FOUND_WITHIN: Duration = Duration::from_secs(4);
 /// Extra wait between the two steps of lifting a fence, for requests that began while a client still trusted the fence.
 const LIFT_MARGIN: Duration = Duration::from_secs(1);
 
@@ -198,6 +196,7 @@ impl Worker {
         };
         let fenced: Vec<&str> = pool.bricks().filter(|brick| fenced.iter().any(|other| other == brick)).collect();
         if !fenced.is_empty() {
+            // GlusterFS's clients must use the brick from the first step on.
             tokio::time::sleep(FOUND_WITHIN).await;
         }
         for brick in fenced {

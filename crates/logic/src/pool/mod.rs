@@ -33,6 +33,7 @@ pub mod options;
 mod refusal;
 pub mod rotation;
 pub mod served;
+pub mod sighting;
 pub mod v1;
 mod validate;
 pub mod version;

@@ -444,6 +444,40 @@ fn glusterfs_clients_go_on_with_one_of_two_replicas() {
     }
 }
 
+/// A server that loses its power or its link closes no connection, so the client's daemon must notice the silence.
+fn a_silent_brick_is_noticed_for_glusterfs() -> Result<()> {
+    let recipe = Recipe::new(Systems::THEIR_CLIENT, 3, "replica 2")?;
+    let (kolab, gfs2) = (recipe.kolab(), recipe.lab.host("gfs2"));
+    kolab.ok(&format!("umount {SPOOL} && mount -t glusterfs gfs3:/imap0 {SPOOL}"))?;
+    recipe.all_bricks_have_the_client()?;
+    let write = |text: &str| kolab.ok(&format!("printf {text} | dd of={SPOOL}/f conv=notrunc,fsync"));
+    write("old")?;
+    recipe.gfs1().link(false)?;
+    ensure!(wait::until(PATIENCE, || write("new").is_ok()), "the client stops without gfs1\n{}", cluster::logs(kolab));
+
+    // No heal runs, so gfs1 stays behind.
+    recipe.gfs1().link(true)?;
+    let is_written = |text: &str| recipe.gfs1().ok(&format!("test -e /srv/gfs/brick/{text}")).is_ok();
+    let mut names = (0..).map(|number| format!("probe{number}"));
+    let mut reaches_gfs1 =
+        || names.next().is_some_and(|name| kolab.ok(&format!("touch {SPOOL}/{name}")).is_ok() && is_written(&name));
+    ensure!(wait::until(PATIENCE, &mut reaches_gfs1), "the client does not use gfs1 again");
+    gfs2.link(false)?;
+    ensure!(write("bad").is_err(), "the replica that missed a write is written alone");
+    gfs2.link(true)?;
+    ensure!(wait::until(PATIENCE, || write("end").is_ok()), "the client does not go on\n{}", cluster::logs(kolab));
+    recipe.heals_to_nothing()?;
+    recipe.settled_to("f", "end")
+}
+
+#[test]
+fn glusterfs_clients_follow_the_witness_when_a_replica_falls_silent() {
+    let needs = cluster::with_glusterfs(&needs::LAB);
+    if needs::met("glusterfs_clients_follow_the_witness_when_a_replica_falls_silent", &needs) {
+        cluster::must(a_silent_brick_is_noticed_for_glusterfs());
+    }
+}
+
 /// On a sharded volume the pool is the thin arbiter of GlusterFS's clients. No write is tried twice here, as a guest
 /// would not.
 fn a_thin_arbiter_decides_for_glusterfs() -> Result<()> {

@@ -8,10 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use mortar_api::Error;
+use mortar_logic::pool::sighting::Sighting;
 use mortar_logic::pool::{Command, PoolConfig, Volume, VolumeState, fence};
 use mortar_rpc::server::Connection;
+use mortar_types::fop::Getxattr;
+use mortar_types::{Context, Fops, Gfid, Pid, keys};
 use mortar_volume::graph::Graph;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -22,8 +25,6 @@ use crate::members::node::Node;
 use crate::{connect, volgen};
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// How long a brick must be unreachable before it is fenced. A restarted brick is back by then.
-const AWAY_FOR: Duration = Duration::from_millis(500);
 /// How long this node trusts the fences that it knows after it has lost the pool's quorum. Lifting a fence takes
 /// longer.
 const BELIEVED_FOR: Duration = Duration::from_secs(2);
@@ -36,8 +37,8 @@ enum Quorum {
     Both,
     /// Half of the bricks, when the first one is among them.
     First,
-    /// Either brick. AFR cannot express "the second brick", so this stands for it, but only while the second brick is
-    /// up.
+    /// Either brick. AFR cannot express "the second brick", so this stands for it, but only while clients reach the
+    /// second brick.
     Any,
 }
 
@@ -68,7 +69,7 @@ impl Mounted {
 pub(crate) struct GlusterClients {
     node: Arc<Node>,
     mounted: Mutex<Vec<Mounted>>,
-    /// The ids of the reachable bricks of each watched volume.
+    /// The ids of the bricks that clients have found, for each watched volume.
     there: watch::Sender<BTreeMap<String, BTreeSet<String>>>,
     /// When this node last saw that the pool has a quorum.
     agreed: Mutex<Option<Instant>>,
@@ -183,12 +184,21 @@ impl GlusterClients {
             };
         }
         let Some(watch) = watched.get_mut(&volume.name) else { return };
-        let Some(there) = watch.look(volume) else { return };
-        for pair in volume.bricks.chunks(2) {
-            let away: Vec<_> = pair.iter().filter(|brick| !there.contains(&brick.brick_id)).collect();
-            let ([away], [_, _]) = (&away[..], pair) else { continue };
+        let Some(sightings) = watch.look() else { return };
+        let bricks: Vec<_> = volume.bricks.iter().zip(sightings).collect();
+        let found = bricks.iter().filter(|(_, sighting)| sighting.is_found());
+        let there: BTreeSet<String> = found.map(|(brick, _)| brick.brick_id.clone()).collect();
+        // Clients hear of a lost brick first, because the pool may take seconds to answer.
+        self.there.send_modify(|known| {
+            if let Some(known) = known.get_mut(&volume.name) {
+                known.retain(|id| there.contains(id));
+            }
+        });
+        self.tell();
+        for pair in bricks.chunks(2) {
+            let ([(away, Sighting::Away), (_, other)] | [(_, other), (away, Sighting::Away)]) = pair else { continue };
             let is_fenced = fence::fenced_for_good(&self.node.view().state, volume).any(|brick| brick == away.brick_id);
-            if is_fenced {
+            if is_fenced || !other.is_up() {
                 continue;
             }
             let command = Command::Fence { volume: volume.name.clone(), brick: away.brick_id.clone() };
@@ -221,31 +231,33 @@ impl GlusterClients {
 struct Watched {
     volfile: String,
     graph: Graph,
-    /// Since when bricks have been away.
-    away: BTreeMap<String, Instant>,
+    began: Instant,
+    sightings: Vec<Sighting>,
 }
 
 impl Watched {
     fn new(node: &Node, volume: &str, volfile: String) -> Result<Self, Error> {
-        let graph = connect::as_healer(node.options.port, "mortard", volume, &volfile)?;
-        Ok(Self { volfile, graph, away: BTreeMap::new() })
+        let graph = connect::as_watcher(node.options.port, volume, &volfile)?;
+        let sightings = vec![Sighting::default(); graph.bricks().len()];
+        Ok(Self { volfile, graph, began: Instant::now(), sightings })
     }
 
-    /// The ids of the connected bricks; `None` while a brick has been unreachable for less than `AWAY_FOR`.
-    fn look(&mut self, volume: &Volume) -> Option<BTreeSet<String>> {
-        let mut there = BTreeSet::new();
-        let mut is_sure = true;
-        for (brick, connection) in volume.bricks.iter().zip(self.graph.bricks()) {
-            if connect::is_up(connection) {
-                self.away.remove(&brick.brick_id);
-                there.insert(brick.brick_id.clone());
-            } else {
-                let since = self.away.entry(brick.brick_id.clone()).or_insert_with(Instant::now);
-                is_sure &= since.elapsed() >= AWAY_FOR;
+    /// The state of each brick; `None` while the first connection to one may yet succeed.
+    fn look(&mut self) -> Option<Vec<Sighting>> {
+        for (sighting, brick) in self.sightings.iter_mut().zip(self.graph.bricks()) {
+            *sighting = sighting.after(brick.is_up().then(|| brick.connection()), self.began.elapsed());
+            if sighting.is_up() {
+                tokio::spawn(ask(Arc::clone(brick) as Arc<dyn Fops>));
             }
         }
-        is_sure.then_some(there)
+        (!self.sightings.contains(&Sighting::Sought)).then(|| self.sightings.clone())
     }
+}
+
+/// Asks something that needs no disk. A connection notices a silent brick only while that owes an answer.
+async fn ask(brick: Arc<dyn Fops>) {
+    let name = Some(Bytes::from_static(keys::APPLICATION_IDLE.as_bytes()));
+    drop(brick.fop(&Context::internal(Pid::HEAL_INFO), Getxattr { gfid: Gfid::ROOT, name, xdata: None }).await);
 }
 
 /// Replaces `quorum-type witness` in each replica set of the volfile by that set's entry of `quorums`.

@@ -40,7 +40,7 @@ impl Connections {
         if let Some(kept) = self.kept(&volume.name, &text) {
             return Ok(kept);
         }
-        let graph = Arc::new(connect::as_healer(node.options.port, "glfsheal", &volume.name, &text)?);
+        let graph = Arc::new(connect::as_healer(node.options.port, &volume.name, &text)?);
         connect::first_attempts(&graph, CONNECT_TIMEOUT).await;
         if are_all_up(&graph) {
             self.keep(volume.name.clone(), text, Arc::clone(&graph));

@@ -29,7 +29,7 @@ impl Replicas {
     /// When the volume has no replicas, or Mortar cannot run its healer's volfile.
     pub async fn connect(volume: &Volume) -> Result<Self, Error> {
         let text = volgen::self_heal_daemon(volume).ok_or_else(|| Error::internal("the volume has no replicas"))?;
-        let graph = connect::as_healer(PORT, "glfsheal", &volume.name, &text)?;
+        let graph = connect::as_healer(PORT, &volume.name, &text)?;
         connect::first_attempts(&graph, CONNECT_TIMEOUT).await;
         Ok(Self { volume: volume.clone(), graph })
     }
