@@ -85,10 +85,15 @@ async fn locate(session: &Session<'_>, target: &Target) -> Result<PathTarget, Fa
     }
 }
 
-/// The base of the file that the inode is a part of, if that has several pieces.
+/// The base of the file that the inode is a part of, if that has several pieces or its copies record different sizes.
+/// The size is an xattr, which must come from the same copy as the contents.
 pub(crate) fn file_of(looks: &CopyStates) -> Option<Gfid> {
-    let has_pieces = |look: &&CopyState| matches!(form(look), Form::Sharded { block_bytes, totals } if totals.bytes() > block_bytes.get());
-    looks.piece_of().or_else(|| states(looks).find(has_pieces).map(|look| look.stat.gfid))
+    let size = looks.first().map(whole_size);
+    let has_parts = |look: &&CopyState| match form(look) {
+        Form::Sharded { block_bytes, totals } => totals.bytes() > block_bytes.get() || Some(totals.bytes()) != size,
+        Form::Plain | Form::Damaged => false,
+    };
+    looks.piece_of().or_else(|| states(looks).find(has_parts).map(|look| look.stat.gfid))
 }
 
 /// Whether the parts of this file must not be healed. A session that has a winner is the one that settles them.

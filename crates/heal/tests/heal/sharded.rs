@@ -80,6 +80,28 @@ async fn one_command_or_the_policy_keeps_one_version_of_all_pieces() {
 }
 
 #[tokio::test]
+async fn a_file_of_one_piece_gets_contents_and_size_from_the_same_copy() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    write(&cluster, None, "f", "-").await;
+    for away in [0, 1] {
+        let client = cluster.another_client();
+        client.connections[away].cut();
+        Files(&with_shards(&client)).truncate("f", 0).await.unwrap();
+        client.replicate.quiesce().await;
+    }
+    write(&cluster, Some(1), "f", "b").await;
+    let settled = settle(&cluster.set(), &Target::Path("/f".into()), Resolve::Size).await.unwrap();
+    assert_eq!(settled.outcome, Ok(()));
+    heal(&cluster).await;
+    let client = cluster.another_client();
+    client.connections[0].cut();
+    assert_eq!(Files(&with_shards(&client)).read("f").await.unwrap(), "b");
+}
+
+#[tokio::test]
 async fn of_two_files_with_one_name_the_loser_leaves_no_pieces() {
     if !crate::can_run() {
         return;
