@@ -211,8 +211,7 @@ impl NameHeal<'_> {
     }
 
     /// The plan for a name that leads to two inodes: by the set's policy, or for the newer inode where only a power cut
-    /// can have caused the difference. `None`: a person must choose. A policy never chooses between directories,
-    /// because the loser's contents would be lost (GlusterFS from 11.1 on).
+    /// can have caused the difference. `None`: a person must choose.
     async fn settle(&self, seen: &SubvolMap<NameOnChild>, conflict: Conflict) -> Option<NamePlan> {
         let policy = self.session.set.policy;
         let by_person = matches!(policy, Resolve::Child(_));

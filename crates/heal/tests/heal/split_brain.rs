@@ -301,6 +301,32 @@ async fn a_name_that_is_two_inodes_becomes_one() {
 }
 
 #[tokio::test]
+async fn of_two_directories_with_one_name_the_loser_gets_another() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = diverge(
+        async |f| f.mkdir("dir").await,
+        async |f| {
+            f.mkdir("dir/both").await?;
+            f.create("dir/both/first", b"first").await
+        },
+        async |f| {
+            f.mkdir("dir/both").await?;
+            f.create("dir/both/second", b"second").await
+        },
+    )
+    .await;
+    sweep(&cluster.set()).await;
+    let loser = Gfid(xattr(&cluster.bricks[0].root.join("dir/both"), "trusted.gfid").unwrap().try_into().unwrap());
+    assert_eq!(settle_path(&cluster, "/dir/both", Resolve::Child(SubvolId(1))).await, Ok(()));
+    heal(&cluster).await;
+    assert_healed(&cluster);
+    assert_eq!(content(&cluster, "dir/both/second"), [b"second"; 2]);
+    assert_eq!(content(&cluster, &format!("dir/both.{loser}/first")), [b"first"; 2]);
+}
+
+#[tokio::test]
 async fn a_whole_brick_can_be_chosen() {
     if !crate::can_run() {
         return;

@@ -193,11 +193,13 @@ fn follow_right(children: ChildSet, right: ChildSet, seen: &SubvolMap<NameOnChil
 }
 
 /// Settles a name that leads to different inodes by `resolve`: the winner's inode stays, wherever it is, and the others
-/// get it (`afr_selfheal_name`'s gfid split-brain, `afr_gfid_split_brain_source`). `None`: the rule settles nothing, or
-/// a directory would have to be thrown away.
+/// get it (`afr_selfheal_name`'s gfid split-brain, `afr_gfid_split_brain_source`). A directory that loses to another one
+/// keeps its contents under another name. `None`: the rule settles nothing, or a directory would lose to a file.
 pub fn settle(seen: &SubvolMap<NameOnChild>, copies: &SubvolMap<Option<Copy>>, resolve: Resolve) -> Option<NamePlan> {
     let is_directory = |child| matches!(seen[child], NameOnChild::Present { kind: FileType::Directory, .. });
-    choose(seen, copies, resolve).filter(|plan| !plan.delete.iter().any(is_directory))
+    let plan = choose(seen, copies, resolve)?;
+    let settles = plan.delete.iter().any(is_directory);
+    (!settles || plan.from.is_some_and(is_directory)).then_some(NamePlan { settles, ..plan })
 }
 
 /// Settles a name that leads to different inodes although no copy of the directory has missed a change: a power cut of
