@@ -56,7 +56,8 @@ pub(super) fn verified(volume: &str, verified: &Verified) -> Output {
     for difference in &verified.differences {
         let on: Vec<String> = difference.on.iter().map(ToString::to_string).collect();
         let known = if difference.pending { "  (pending: heals, or see heal info)" } else { "" };
-        text.push_str(&format!("{}  {} on {}{known}\n", visible(&difference.path), difference.what, on.join(", ")));
+        let what = difference.what.strip_suffix(" on").unwrap_or(&difference.what);
+        text.push_str(&format!("{}  {what} on {}{known}\n", visible(&difference.path), on.join(", ")));
     }
     let more = if verified.more { " There are more." } else { "" };
     let count = verified.differences.len();
@@ -64,7 +65,8 @@ pub(super) fn verified(volume: &str, verified: &Verified) -> Output {
     if verified.differences.iter().any(|difference| !difference.pending) {
         text.push_str(&format!(
             "What is not pending was changed behind the bricks' backs or left by an old heal. Keep what is right: remove \
-             a leftover\nthrough a mount, or bring what is missing to all bricks with: mortar volume heal {volume} full\n"
+             a leftover\nthrough a mount, or bring what is missing to all bricks with: mortar volume heal {volume} full\n\
+             Contents are compared with the first brick's, which may be the wrong one. Write the right version through a mount.\n"
         ));
     }
     Output { stdout: text, stderr: String::new(), code: 1 }
