@@ -68,6 +68,9 @@ pub trait Healable: Send + Sync + 'static {
     /// The file's modification time, if a client that holds its lock accounts for all of its marks.
     async fn written_at(&self, gfid: Gfid) -> Option<Timespec>;
 
+    /// Asks the new bricks which others may have been behind when they joined.
+    async fn doubted(&self) -> ChildSet;
+
     /// Whether none of `witnesses` says that one of `filling` has missed anything of the root.
     async fn misses_nothing(&self, witnesses: ChildSet, filling: ChildSet) -> bool;
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mortar_logic::heal::blocks::Algorithm;
 use mortar_logic::heal::{Resolve, SLOTS};
 use mortar_logic::replicate::changelog::{Changelog, Keys, Slot};
-use mortar_replicate::Returned;
+use mortar_replicate::{Newcomers, Returned};
 use mortar_types::{ChildSet, Dict, Fops, Gfid, Pid, SubvolId, SubvolMap, Timespec, Value, keys};
 use mortar_volume::pace::Slots;
 
@@ -40,6 +40,8 @@ pub struct ReplicaSet {
     pub policy: Resolve,
     /// Tracks the bricks that are back after a power cut.
     pub returned: Arc<Returned>,
+    /// What the new bricks have said.
+    pub newcomers: Arc<Newcomers>,
     /// How many inodes sweeps heal at once.
     pub slots: Arc<Slots>,
 }
@@ -81,6 +83,7 @@ impl ReplicaSet {
             algorithm: self.algorithm,
             policy,
             returned: Arc::clone(&self.returned),
+            newcomers: Arc::clone(&self.newcomers),
             slots: Arc::clone(&self.slots),
         }
     }
@@ -101,16 +104,20 @@ impl Healable for ReplicaSet {
     }
 
     /// An acknowledged change is on a quorum of bricks, which accuse the ones that missed it. As long as fewer bricks are
-    /// away than that, one of those that are up has it.
+    /// away than that, one of those that are up has it, unless that one has been exchanged since.
     fn healable(&self) -> Option<ChildSet> {
         let up = self.up();
         let away = self.children.len() - up.len();
-        let know_enough = away == 0 || self.quorum.is_some_and(|quorum| away < quorum);
+        let know_enough =
+            away == 0 || self.quorum.is_some_and(|quorum| away < quorum) && self.newcomers.allow(&self.children, up);
         (know_enough && up.len() >= PARTICIPANTS_MIN.min(self.children.len())).then_some(up)
     }
 
     /// Clients must have recorded what a brick may have forgotten in a power cut.
     async fn is_ready(&self) -> bool {
+        if !self.are_all_up() {
+            self.newcomers.ask(&self.children, &self.keys).await;
+        }
         if self.healable().is_some() {
             self.returned.clients_have_told(&self.children).await;
         }
@@ -152,6 +159,11 @@ impl Healable for ReplicaSet {
         };
         let is_written = session.there.iter().all(|child| looks.get(child).is_some_and(is_in_use));
         looks.first().filter(|_| is_written).map(|copy| copy.stat.mtime)
+    }
+
+    async fn doubted(&self) -> ChildSet {
+        self.newcomers.ask(&self.children, &self.keys).await;
+        self.newcomers.doubted(&self.children, self.up())
     }
 
     async fn misses_nothing(&self, witnesses: ChildSet, filling: ChildSet) -> bool {

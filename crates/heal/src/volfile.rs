@@ -110,6 +110,7 @@ pub fn replica_set(section: &VolfileVolume, children: SubvolMap<Arc<dyn Fops>>) 
             _ => Resolve::Leave,
         },
         returned: Arc::default(),
+        newcomers: Arc::default(),
         slots: Slots::unthrottled(),
     })
 }

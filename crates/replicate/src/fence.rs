@@ -4,19 +4,25 @@
 //! alone, or accuses the brick. The pool fences only one of the two. So the brick that is not fenced has every
 //! acknowledged change, and is never accused. A fence is believed for a short time without asking again; lifting one takes
 //! longer than that.
+//!
+//! Without a witness, a client asks at the same places whether a new brick doubts the copies that are left
+//! ([`crate::Newcomers`]).
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use mortar_logic::replicate::changelog::Keys;
 use mortar_logic::replicate::quorum::Quorum;
 use mortar_logic::replicate::verdict::{Answer, Mark, Verdict};
 use mortar_set::all_children::Replies;
 use mortar_set::children::Children;
 use mortar_types::fop::LockType;
-use mortar_types::{ChildSet, Errno, Outcome, Request, SubvolId, SubvolMap, keys};
+use mortar_types::{ChildSet, Errno, Fops, Outcome, Request, SubvolId, SubvolMap, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use crate::Newcomers;
 
 /// How long a fence is believed without asking again. Lifting a fence waits longer than this between its two steps.
 pub const BELIEVED_FOR: Duration = Duration::from_secs(2);
@@ -45,6 +51,9 @@ struct Ruling {
 
 pub(crate) struct Fences {
     children: Arc<Children>,
+    bricks: SubvolMap<Arc<dyn Fops>>,
+    marks: Keys,
+    newcomers: Newcomers,
     witness: OnceLock<Arc<dyn Witness>>,
     rulings: Mutex<SubvolMap<Option<Ruling>>>,
     /// Held while the witness is asked.
@@ -52,9 +61,20 @@ pub(crate) struct Fences {
 }
 
 impl Fences {
-    pub(crate) fn new(children: Arc<Children>) -> Self {
+    pub(crate) fn new(children: Arc<Children>, marks: Keys) -> Self {
+        let bricks = SubvolMap::from_fn(children.len(), |id| Arc::clone(children.get(id)));
         let rulings = Mutex::new(SubvolMap::filled(children.len(), None));
-        Self { children, witness: OnceLock::new(), rulings, asking: tokio::sync::Mutex::default() }
+        let (newcomers, asking) = Default::default();
+        Self { children, bricks, marks, newcomers, witness: OnceLock::new(), rulings, asking }
+    }
+
+    /// The children that are not known to have been filled.
+    pub(crate) fn filling(&self) -> ChildSet {
+        self.newcomers.filling(&self.bricks)
+    }
+
+    pub(crate) async fn ask_newcomers(&self) {
+        self.newcomers.ask(&self.bricks, &self.marks).await;
     }
 
     pub(crate) fn set_witness(&self, witness: Arc<dyn Witness>) {
@@ -69,7 +89,7 @@ impl Fences {
 
     /// Before an operation: fences the children that cannot take part.
     pub(crate) async fn fence_missing(&self, request: &Request) -> Outcome<()> {
-        if self.witness.get().is_none() || ends_something(request) {
+        if ends_something(request) {
             return Ok(());
         }
         self.fence_all_but(self.children.up()).await
@@ -104,9 +124,9 @@ impl Fences {
         }
     }
 
-    /// Fails unless the pool allows work without `children`.
+    /// Fails unless the pool, and the new bricks of a quorum, allow work without `children`.
     pub(crate) async fn fence(&self, children: ChildSet) -> Outcome<()> {
-        let Some(witness) = self.witness.get() else { return Ok(()) };
+        let Some(witness) = self.witness.get() else { return self.check_doubts(children).await };
         for id in children.iter() {
             let is_fenced = match self.is_fenced(id) {
                 Some(is_fenced) => is_fenced,
@@ -117,6 +137,21 @@ impl Fences {
             }
         }
         Ok(())
+    }
+
+    async fn check_doubts(&self, absent: ChildSet) -> Outcome<()> {
+        let members = self.children.everybody().minus(absent);
+        let is_allowed = || self.newcomers.allow(&self.bricks, members);
+        // What is no quorum at all is refused elsewhere, with its own reason.
+        if absent.is_empty() || !self.children.is_quorum(members) || is_allowed() {
+            return Ok(());
+        }
+        Box::pin(self.ask_newcomers()).await;
+        if is_allowed() {
+            return Ok(());
+        }
+        tracing::warn!(layer = %self.children.layer, "only a new brick and one that may be behind are left");
+        Err(Quorum::ERRNO.into())
     }
 
     async fn ask(&self, witness: &dyn Witness, id: SubvolId) -> bool {

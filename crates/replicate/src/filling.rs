@@ -4,41 +4,22 @@
 //! request first has the heal make the inodes that it names. They may stay empty: the copies with the contents accuse them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_client::path;
-use mortar_types::fop::{Getxattr, LockType, Lookup};
-use mortar_types::{ChildSet, Context, Errno, Gfid, Pid, Request, SubvolId, SubvolMap, keys};
-use parking_lot::Mutex;
-use tokio::time::Instant;
+use mortar_types::fop::{LockType, Lookup};
+use mortar_types::{Context, Gfid, Pid, Request, SubvolId};
 
 use crate::read::copies::Copies;
 use crate::read::lookup::typed;
 
-/// How often bricks are asked whether they are still being filled.
-const ASKED_EVERY: Duration = Duration::from_secs(1);
-
 pub(crate) struct Filling {
     copies: Arc<Copies>,
-    /// For each child, the connection on which it has said that it is whole.
-    whole_on: Mutex<SubvolMap<Option<u64>>>,
-    asked: Mutex<Option<Instant>>,
 }
 
 impl Filling {
     pub(crate) fn new(copies: &Arc<Copies>) -> Self {
-        let whole_on = Mutex::new(SubvolMap::filled(copies.children.len(), None));
-        Self { copies: Arc::clone(copies), whole_on, asked: Mutex::default() }
-    }
-
-    /// The children that are not known to have been filled.
-    fn children(&self) -> ChildSet {
-        let children = &self.copies.children;
-        let is_filling = |id| {
-            children.get(id).abilities().was_filling && self.whole_on.lock()[id] != Some(children.get(id).connection())
-        };
-        children.everybody().filter(is_filling)
+        Self { copies: Arc::clone(copies) }
     }
 
     /// A whole child, if the quorum needs others that are being filled.
@@ -47,7 +28,7 @@ impl Filling {
         if !children.quorum.is_configured() {
             return None;
         }
-        let (up, filling) = (children.up(), self.children());
+        let (up, filling) = (children.up(), self.copies.changelogs.fences.filling());
         up.minus(filling).first().filter(|_| children.is_quorum(up) && !children.is_quorum(up.minus(filling)))
     }
 
@@ -59,7 +40,7 @@ impl Filling {
     }
 
     async fn spread_all(&self, request: &mut Request) {
-        self.find_filled().await;
+        self.copies.changelogs.fences.ask_newcomers().await;
         let Some(model) = self.model() else { return };
         let (Copies { children, fds, .. }, mut inodes) = (&*self.copies, Vec::new());
         request.for_each_gfid(|gfid| inodes.push(*gfid));
@@ -99,24 +80,6 @@ impl Filling {
             }
         }
         self.copies.inodes.get(gfid).forget();
-    }
-
-    async fn find_filled(&self) {
-        {
-            let mut asked = self.asked.lock();
-            if asked.is_some_and(|at| at.elapsed() < ASKED_EVERY) {
-                return;
-            }
-            *asked = Some(Instant::now());
-        }
-        for id in self.children().iter() {
-            let child = self.copies.children.get(id);
-            let (connection, name) = (child.connection(), Some(keys::FILLING.into()));
-            let said = child.fop(&root(), Getxattr { gfid: Gfid::ROOT, name, xdata: None }).await;
-            if said.is_err_and(|failure| failure.errno == Errno::ENODATA) {
-                self.whole_on.lock()[id] = Some(connection);
-            }
-        }
     }
 }
 

@@ -36,6 +36,7 @@ mod healer;
 mod informed;
 mod inode;
 mod missed;
+mod newcomers;
 mod options;
 mod read;
 mod returned;
@@ -78,6 +79,7 @@ use scheme::{Fds, KeptLocks};
 
 pub use fence::Witness;
 pub use healer::HealHook;
+pub use newcomers::Newcomers;
 pub use options::{Options, OptionsError};
 pub use read::split_brain::SplitBrain;
 pub use returned::Returned;
@@ -135,7 +137,7 @@ impl Replicate {
         let children = Arc::new(Children::new(options.name.clone(), options.quorum, options.arbiter_count, subvolumes));
         let before = before.map(|before| (&before.upcalls.connections, children.inherit(&before.children)));
         let upwards = Arc::new(Upwards::new(children.any_up()));
-        let fences = Arc::new(Fences::new(Arc::clone(&children)));
+        let fences = Arc::new(Fences::new(Arc::clone(&children), options.keys.clone()));
         let reader = reader(&options, &children, &fences, &runtime);
         let (inodes, healer) = (Arc::clone(&reader.copies.inodes), Arc::clone(&reader.copies.healer));
         let (fds, changelogs) = (Arc::clone(&reader.fds), Arc::clone(&reader.copies.changelogs));

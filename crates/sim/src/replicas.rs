@@ -71,6 +71,7 @@ impl Replicas {
             algorithm: Algorithm::Auto,
             policy: Resolve::Leave,
             returned: Arc::default(),
+            newcomers: Arc::default(),
             slots: Slots::unthrottled(),
         }
     }

@@ -3,6 +3,8 @@
 //! * `mortar-age`: how old the brick's state is; only the daemon reads and writes it.
 //! * `mortar-joins`: this brick's contents are stale, and the other bricks of the replica set have the right ones.
 //!   The daemon creates it before it starts the brick, which sets all its contents aside and removes the file.
+//! * `mortar-doubts`: the ids of the other bricks that may have been behind then, separated by spaces. The daemon writes
+//!   it, and the brick removes it when it has been healed.
 //! * `mortar/aside/`: exists from then on until the whole brick has been healed.
 //!
 //! These files are on the brick, so that a copy of its disk includes them.
@@ -17,6 +19,8 @@ use crate::Result;
 
 /// Path of `mortar-joins`, relative to the brick's directory.
 pub const JOINS: &[u8] = b".glusterfs/mortar-joins";
+/// Path of `mortar-doubts`, relative to the brick's directory.
+pub const DOUBTS: &str = ".glusterfs/mortar-doubts";
 /// Path of the folder for contents that were set aside, relative to the brick's directory.
 pub const ASIDE: &[u8] = b".glusterfs/mortar/aside";
 /// Former contents of the brick that are no longer needed. The landfill's janitor removes them.
@@ -81,6 +85,14 @@ pub fn joining(brick: &Path) -> Option<Joining> {
     match std::fs::read(brick.join(".glusterfs/mortar-joins")) {
         Ok(text) => Some(Joining::parse(&text)),
         Err(error) => (error.kind() != io::ErrorKind::NotFound).then_some(Joining::SetBack),
+    }
+}
+
+/// The ids of the bricks that this one doubts while it is being filled.
+pub fn doubts(brick: &Path) -> io::Result<Vec<String>> {
+    match std::fs::read_to_string(brick.join(DOUBTS)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        text => Ok(text?.split_whitespace().map(str::to_owned).collect()),
     }
 }
 

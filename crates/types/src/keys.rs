@@ -236,7 +236,8 @@ pub const APPLICATION_IDLE: &str = "trusted.mortar.application-idle";
 pub const PARKING_PREFIX: &str = ".glusterfs-anonymous-inode-";
 
 /// An xattr of our own bricks' root: "1" from when the brick joins its replica set until it has been healed completely.
-/// The healer then removes it. A brick whose process began with it has this key in its replies to SETVOLUME.
+/// The ids of the bricks that it doubts follow, each after a space (`mortar_logic::replicate::doubts`).
+/// The healer removes the xattr. A brick whose process began with it has this key in its replies to SETVOLUME.
 pub const FILLING: &str = "trusted.mortar.filling";
 
 /// The prefix of a virtual xattr of our own bricks, on any inode. A [`crate::Gfid::number`] follows as 16 hexadecimal

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use mortar_sys::brick_state::{Joining, is_whole, joining, mark_joining};
+use mortar_sys::brick_state::{DOUBTS, Joining, is_whole, joining, mark_joining};
 use mortar_types::fop::{Mknod, Removexattr, Xattrop, XattropOp};
 use mortar_types::keys::{FILLING, INTERNAL_FOP};
 use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Pid, Value};
@@ -72,11 +72,13 @@ fn what_a_joining_brick_held_is_not_served_but_saves_a_heal_the_copying() {
     let handle = format!("/{small}");
     assert_eq!(found(&brick, "aside", &handle), Vec::<PathBuf>::new(), "it would only take room");
 
-    // The brick is still filling after a restart.
+    // The brick is still filling after a restart, and tells its doubts.
+    std::fs::write(brick.root().join(DOUBTS), "v-client-1 v-client-2").expect("writes it");
     let brick = brick.reopened();
+    assert_eq!(brick.getxattr(Gfid::ROOT, FILLING).as_deref(), Ok(&b"1 v-client-1 v-client-2"[..]));
     assert_eq!(end_filling(&brick, &Context::default()), Err(Errno::EPERM), "only healers know");
     end_filling(&brick, &healer()).expect("it is whole");
-    assert!(is_whole(brick.root()));
+    assert!(is_whole(brick.root()) && !brick.root().join(DOUBTS).exists());
     assert_eq!(brick.getxattr(Gfid::ROOT, FILLING), Err(Errno::ENODATA));
     assert_eq!(brick.names(Gfid::ROOT), ["new name", "small"]);
     assert_eq!(found(&brick, "kept", ""), Vec::<PathBuf>::new());

@@ -217,6 +217,8 @@ impl Worker {
     }
 
     async fn sweep(&self) -> Result<Summary, Error> {
+        // Their answers decide whether the bricks that are up can heal.
+        self.set.doubted().await;
         if !self.can_heal() {
             return Err(Error::NotAllUp);
         }
@@ -278,9 +280,11 @@ impl Worker {
                 filling.insert(child);
             }
         }
-        let witnesses = local.and(session.there).minus(filling);
-        let is_filled = if filling == self.set.all() {
-            // The last whole copy was given up, so the bricks have nothing to get but from each other.
+        // A brick that was behind may not know what the new one lacks.
+        let uninformed = filling.or(self.set.doubted().await);
+        let witnesses = local.and(session.there).minus(uninformed);
+        let is_filled = if !filling.is_empty() && uninformed == self.set.all() {
+            // No brick knows everything, as when the last whole copy was given up.
             self.is_healed().await
         } else {
             // A clean sweep does not prove it: that may have ended before the new brick was accused.
@@ -357,6 +361,7 @@ mod tests {
             algorithm: Algorithm::Auto,
             policy: Resolve::Leave,
             returned: Arc::default(),
+            newcomers: Arc::default(),
             slots: Slots::unthrottled(),
         };
         let section = Section {

@@ -84,6 +84,7 @@ impl Cluster {
             algorithm: Algorithm::Auto,
             policy: Resolve::Leave,
             returned: Arc::default(),
+            newcomers: Arc::default(),
             slots: Slots::unthrottled(),
         }
     }

@@ -17,6 +17,18 @@ pub struct Testimony {
     pub is_partial: bool,
     /// The brick has started empty, or is about to, and the heal has not filled it yet.
     pub is_being_filled: bool,
+    /// The ids of the bricks that it doubts meanwhile ([`crate::replicate::doubts`]). Empty from older programs.
+    #[serde(default)]
+    pub doubts: Vec<String>,
+}
+
+/// The ids of the bricks that may lack a change which another one of them has: those that are accused or cannot be read.
+pub fn behind(bricks: &[(String, Option<Testimony>)]) -> Vec<String> {
+    let is_accused = |id: &String| {
+        let others = bricks.iter().filter(|(other, _)| other != id);
+        others.filter_map(|(_, said)| said.as_ref()).any(|said| said.is_partial || said.accused.contains_key(id))
+    };
+    bricks.iter().filter(|(id, said)| said.is_none() || is_accused(id)).map(|(id, _)| id.clone()).collect()
 }
 
 /// A brick of a replica set that is about to lose bricks.
@@ -37,8 +49,17 @@ pub enum Shortfall {
     OutOfService,
     Unreadable,
     BeingFilled,
-    Accused { by: usize, example: Option<String> },
-    Unchecked { by: usize },
+    Accused {
+        by: usize,
+        example: Option<String>,
+    },
+    Unchecked {
+        by: usize,
+    },
+    /// It may have been behind when `by` joined, and a brick that could tell cannot be read.
+    Doubted {
+        by: usize,
+    },
     Fenced,
 }
 
@@ -63,7 +84,9 @@ impl SetMember {
                 theirs.accused.get(&self.id).map(|example| Shortfall::Accused { by, example: example.clone() });
             accused.or_else(|| theirs.is_partial.then_some(Shortfall::Unchecked { by }))
         });
-        accused.or_else(|| self.is_fenced.then_some(Shortfall::Fenced))
+        let doubts = |other: &Self| other.testimony.as_ref().is_some_and(|theirs| theirs.doubts.contains(&self.id));
+        let doubter = set.iter().position(doubts).filter(|_| set.iter().any(|other| other.testimony.is_none()));
+        accused.or(doubter.map(|by| Shortfall::Doubted { by })).or_else(|| self.is_fenced.then_some(Shortfall::Fenced))
     }
 }
 
@@ -198,8 +221,22 @@ mod tests {
         assert_eq!(judged(|set| set[1].testimony = None), Some(Shortfall::Unreadable));
         assert_eq!(judged(|set| said(&mut set[1]).is_being_filled = true), Some(Shortfall::BeingFilled));
         assert_eq!(judged(|set| said(&mut set[2]).is_partial = true), Some(Shortfall::Unchecked { by: 2 }));
+        let doubted = judged(|set| said(&mut set[2]).doubts = vec!["1".to_owned()]);
+        assert_eq!(doubted, Some(Shortfall::Doubted { by: 2 }));
         let by_arbiter = judged(|set| said(&mut set[2]).accused = [("1".to_owned(), None)].into());
         assert_eq!(by_arbiter, Some(Shortfall::Accused { by: 2, example: None }));
+    }
+
+    #[test]
+    fn a_brick_may_be_behind_if_it_is_accused_or_cannot_be_read() {
+        let accuses = |id: &str| Testimony { accused: [(id.to_owned(), None)].into(), ..Testimony::default() };
+        let pair = |first, second| behind(&[("0".to_owned(), first), ("1".to_owned(), second)]);
+        let clean = || Some(Testimony::default());
+        assert_eq!(pair(clean(), clean()), [""; 0]);
+        assert_eq!(pair(clean(), None), ["1"]);
+        assert_eq!(pair(Some(accuses("1")), clean()), ["1"]);
+        assert_eq!(pair(Some(accuses("1")), Some(accuses("0"))), ["0", "1"]);
+        assert_eq!(pair(clean(), Some(Testimony { is_partial: true, ..Testimony::default() })), ["0"]);
     }
 
     #[test]

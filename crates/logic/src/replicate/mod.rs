@@ -2,6 +2,7 @@
 //!
 //! * [`burst`]: the marks on a file's contents while a client keeps their lock;
 //! * [`changelog`]: the counters in `trusted.afr.*` and their arithmetic;
+//! * [`doubts`]: which quorums an exchanged disk may be part of;
 //! * [`name_change`]: whether a change of names may begin;
 //! * [`outage`]: when copies are used again after all were away;
 //! * [`quorum`]: may this set of children serve;
@@ -15,6 +16,7 @@
 
 pub mod burst;
 pub mod changelog;
+pub mod doubts;
 pub mod informed;
 pub mod last_contents;
 pub mod lookup;

@@ -111,6 +111,69 @@ fn a_lost_node_whose_partner_is_behind_is_replaced_only_on_demand() {
     });
 }
 
+/// Stops the process of a brick on gfs1 in a way that its daemon takes for intended.
+fn stop_brick(lab: &Lab, name: &str) -> Result<()> {
+    let status = format!("gluster volume status imap0 gfs1:/srv/gfs/{name} | grep ^Brick");
+    lab.host("gfs1").ok(&format!("kill $({status} | awk '{{print $NF}}')"))?;
+    soon(lab.host("gfs1"), &format!("{status} | grep -w N"))
+}
+
+#[test]
+fn a_new_brick_makes_no_quorum_with_one_that_was_behind() {
+    run("a_new_brick_makes_no_quorum_with_one_that_was_behind", || {
+        let lab = cluster::lab(3)?;
+        let (gfs1, gfs3, kolab) = (lab.host("gfs1"), lab.host("gfs3"), lab.host("kolab"));
+        gfs1.ok("gluster peer probe gfs2 && gluster peer probe gfs3")?;
+        volume(&lab, "create imap0 replica 3 gfs3:/srv/gfs/a @b @c force")?;
+        volume(&lab, "start imap0")?;
+        volume(&lab, "heal imap0 disable")?;
+        in_fresh_mount(&lab, "echo old > mail && echo gone > removed && sync mail removed .")?;
+        stop_brick(&lab, "b")?;
+        in_fresh_mount(&lab, "echo new > mail && rm removed && sync mail .")?;
+        volume(&lab, "replace-brick imap0 @c @d commit force")?;
+        soon(gfs1, "test -d /srv/gfs/d/.glusterfs/mortar/aside")?;
+        gfs3.kill_all();
+        soon(gfs1, "gluster peer status | grep Disconnected")?;
+        volume(&lab, "start imap0 force")?;
+        volume(&lab, "heal imap0 enable")?;
+
+        let read = kolab.ok(&format!("mount -t glusterfs gfs1:/imap0 {SPOOL} && timeout 20 cat {SPOOL}/mail"));
+        ensure!(read.is_err(), "the brick that was behind is read: {read:?}");
+        kolab.run(&format!("umount {SPOOL}"))?;
+        refused(volume(&lab, "replace-brick imap0 gfs3:/srv/gfs/a @e commit force"), "b may have been behind")?;
+        gfs1.ok("test ! -e /srv/gfs/d/mail")?;
+
+        cluster::start_daemon(gfs3)?;
+        soon(gfs1, "cd /srv/gfs && grep new b/mail && grep new d/mail && test ! -e d/.glusterfs/mortar/aside")?;
+        gfs3.kill_all();
+        in_fresh_mount(&lab, "grep new mail && test ! -e removed")
+    });
+}
+
+#[test]
+fn a_new_witness_knows_which_brick_is_behind() {
+    run("a_new_witness_knows_which_brick_is_behind", || {
+        let lab = cluster::lab(3)?;
+        let gfs1 = lab.host("gfs1");
+        gfs1.ok("gluster peer probe gfs2")?;
+        volume(&lab, "create imap0 replica 2 @a gfs2:/srv/gfs/a")?;
+        volume(&lab, "start imap0")?;
+        in_fresh_mount(&lab, "echo old > mail")?;
+        stop_brick(&lab, "a")?;
+        in_fresh_mount(&lab, "echo new > mail")?;
+        gfs1.ok("gluster peer probe gfs3")?;
+        volume(&lab, "set imap0 cluster.quorum-type witness")?;
+        lab.host("gfs2").kill_all();
+        soon(gfs1, "gluster peer status | grep Disconnected")?;
+        soon(gfs1, "gluster --mode=script volume start imap0 force")?;
+        let read =
+            lab.host("kolab").ok(&format!("mount -t glusterfs gfs1:/imap0 {SPOOL} && timeout 20 cat {SPOOL}/mail"));
+        ensure!(read.is_err(), "the brick that was behind is read: {read:?}");
+        cluster::start_daemon(lab.host("gfs2"))?;
+        soon(gfs1, "grep new /srv/gfs/a/mail")
+    });
+}
+
 #[test]
 fn a_directory_with_other_files_does_not_join_a_set() {
     run("a_directory_with_other_files_does_not_join_a_set", || {

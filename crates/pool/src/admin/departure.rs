@@ -183,6 +183,7 @@ fn in_words(set: &[Brick], at: usize, shortfall: &Shortfall) -> String {
         Shortfall::Accused { example: Some(path), .. } => format!("{brick} has missed changes, such as one of {path}"),
         Shortfall::Accused { by, .. } => format!("{brick} has missed changes, as {} has recorded", named(&set[*by])),
         Shortfall::Unchecked { by } => format!("{} has too many pending heals to check {brick}", named(&set[*by])),
+        Shortfall::Doubted { by } => format!("{brick} may have been behind when {} joined", named(&set[*by])),
         Shortfall::Fenced => format!("clients have worked without {brick}"),
     }
 }

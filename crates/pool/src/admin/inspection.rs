@@ -15,6 +15,7 @@ use uuid::Uuid;
 use super::brick_placement::PREPARE_TIMEOUT;
 use super::routing::route;
 use super::takeover::accused_on;
+use crate::bricks::testimony::AskTestimony;
 use crate::bricks::{contents, volume_id_of};
 use crate::members::ask::ask;
 use crate::members::node::Node;
@@ -24,14 +25,6 @@ use crate::mortard::Mortard;
 
 /// An emptied brick still has all directories of the volume, and each is read.
 const WALK_TIMEOUT: Duration = Duration::from_secs(3600);
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct AskTestimony {
-    volume: Uuid,
-    path: String,
-    suspects: Vec<String>,
-}
-internal_operation!(AskTestimony, "internal/contents/testimony" -> Testimony);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct AskAnyFile {

@@ -14,6 +14,7 @@ use mortar_logic::values::is_on;
 use super::hooks;
 use super::routing::route;
 use super::volume::changed;
+use crate::bricks::testimony::may_be_behind;
 use crate::hooks::Operation;
 use crate::members::node::{Node, refusal_error};
 use crate::mortard::Mortard;
@@ -62,7 +63,33 @@ async fn set(node: &Node, request: api::Set) -> Result<api::Changed, Error> {
         answer.warnings.extend(judged.refused.iter().map(|why| format!("Left out of group {group}: {why}")));
     }
     answer.warnings.extend(judged.notes);
+    if !view.state.volumes.get(&volume).is_some_and(fence::is_used) {
+        answer.warnings.extend(fence_those_behind(node, &volume).await);
+    }
     Ok(answer)
+}
+
+/// Tells a new witness of the bricks that have missed changes before. Returns warnings for the admin.
+pub(super) async fn fence_those_behind(node: &Node, name: &str) -> Vec<String> {
+    let view = node.view();
+    let Some(volume) = view.state.volumes.get(name).filter(|volume| fence::is_used(volume)) else { return Vec::new() };
+    let mut warnings = Vec::new();
+    for pair in volume.sets() {
+        let why = match &may_be_behind(node, volume, &pair.iter().collect::<Vec<_>>()).await[..] {
+            [] => continue,
+            [brick] => match node.write(Command::Fence { volume: name.to_owned(), brick: brick.clone() }).await {
+                Ok(_) => continue,
+                Err(error) => error.message,
+            },
+            _ => "each may lack changes of the other".to_owned(),
+        };
+        let bricks: Vec<String> = pair.iter().map(|brick| format!("{}:{}", brick.host, brick.path)).collect();
+        warnings.push(format!(
+            "The witness cannot protect {} yet ({why}). Keep both up until 'volume heal {name} info' lists nothing.",
+            bricks.join(" and ")
+        ));
+    }
+    warnings
 }
 
 /// The group's name if the request is `group NAME`, which stands for all options of that group.

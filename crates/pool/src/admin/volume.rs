@@ -103,6 +103,7 @@ async fn create(node: &Node, request: api::Create) -> Result<api::Changed, Error
             created.warnings.extend(sharding.unwrap_or_else(|error| Some(error.message)));
             created.warnings.extend(doors::secure_new(node, &new.name).await);
             created.warnings.extend(never_to_split(node, &new).await);
+            created.warnings.extend(super::options::fence_those_behind(node, &new.name).await);
             created.warnings.extend(speak_ipv6(node, &new).await);
             Ok(created)
         }

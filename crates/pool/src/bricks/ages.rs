@@ -6,6 +6,7 @@
 //! ```text
 //!  older than the others remember:   mortar-joins is left on the brick        (on disk; what follows is repeated after a crash)
 //!                                    the roots of the good bricks accuse it   (on disk)
+//!                                    mortar-doubts is left on the brick       (on disk)
 //!                                    the age is raised, the process starts and sets the old contents aside
 //! ```
 //! A brick that the admin adds to a set comes with `mortar-joins` and takes the same way.
@@ -33,6 +34,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::bricks::mark_empty_bricks::{Accuser, Marking, accuse};
+use crate::bricks::testimony::may_be_behind;
 use crate::bricks::volume_id_of;
 use crate::members::ask::ask;
 use crate::members::node::Node;
@@ -373,9 +375,22 @@ async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
                       up, or as it is by 'volume start VOLUME force'.";
         Refused::Now(format!("{} ({reason})", advice.replace("VOLUME", &own.volume.name)))
     })?;
+    note_doubts(&ages.node, own).await.map_err(|error| Refused::Now(format!("{}: {error}", brick_state::DOUBTS)))?;
     ages.waiting.lock().remove(&own.path);
     raise(ages, own, &others).await;
     Ok(())
+}
+
+/// Records on a brick that starts empty which others may be behind, because their accusations on it are lost
+/// ([`mortar_logic::replicate::doubts`]).
+async fn note_doubts(node: &Node, own: &LocalBrick) -> std::io::Result<()> {
+    let others: Vec<_> = own.others().map(|other| &own.volume.bricks[other]).collect();
+    let doubts = if others.len() > 1 { may_be_behind(node, &own.volume, &others).await } else { Vec::new() };
+    if !doubts.is_empty() {
+        tracing::warn!(brick = own.id(), ?doubts, "until it is filled, it makes no quorum with only these bricks");
+    }
+    let file = own.path.join(brick_state::DOUBTS);
+    tokio::task::spawn_blocking(move || replace_file(&file, doubts.join(" ").as_bytes())).await?
 }
 
 /// The bricks that fill one which the admin has added. If the set has lost its last whole copy, half-filled ones do.

@@ -26,7 +26,9 @@ const SAMPLE_FILES: usize = 1000;
 
 /// Reads the brick's index until it has found a mark against each of `suspects`.
 pub(crate) fn testimony(brick: &Path, suspects: &[String]) -> io::Result<Testimony> {
-    let mut found = Testimony { is_being_filled: !brick_state::is_whole(brick), ..Testimony::default() };
+    let is_being_filled = !brick_state::is_whole(brick);
+    let doubts = if is_being_filled { brick_state::doubts(brick)? } else { Vec::new() };
+    let mut found = Testimony { is_being_filled, doubts, ..Testimony::default() };
     let begun = Instant::now();
     for inode in indexed(brick)? {
         if found.accused.len() == suspects.len() {

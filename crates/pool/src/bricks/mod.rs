@@ -5,6 +5,7 @@
 //! | `path` | which directories may become bricks |
 //! | `ages` | keeps a brick from serving contents that are older than what it has acknowledged |
 //! | `contents` | reads a brick's files and marks before a command gives them up |
+//! | `testimony` | asks the members which bricks of a replica set may be behind |
 //! | `mark_empty_bricks` | makes the good bricks of a replica set accuse an empty one |
 //! | `old_marks` | renames the changelogs that an earlier volume has left on a brick |
 
@@ -13,6 +14,7 @@ pub(crate) mod contents;
 pub(crate) mod mark_empty_bricks;
 pub(crate) mod old_marks;
 pub(crate) mod path;
+pub(crate) mod testimony;
 
 use std::ffi::OsStr;
 use std::io;

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use mortar_sys::at::OpenFlags;
-use mortar_sys::brick_state::{ASIDE, DISCARDED, JOINS, Joining, is_of_the_tree};
+use mortar_sys::brick_state::{ASIDE, DISCARDED, DOUBTS, JOINS, Joining, is_of_the_tree};
 use mortar_sys::{Loc, Result, at, dirents, file, xattr};
 use mortar_types::keys::XATTR_AFR_PREFIX;
 use mortar_types::{EntryName, Errno, Gfid, Iatt};
@@ -35,6 +35,7 @@ use crate::tree::resolve::is_regular;
 
 const FOLDER: &[u8] = b".glusterfs/mortar";
 const NOTE_BYTES_MAX: usize = 64;
+const DOUBTS_BYTES_MAX: usize = 64 << 10;
 
 /// The name of the tree while it is being set aside, before it gets its number.
 const NEW: &[u8] = b"new";
@@ -117,6 +118,8 @@ fn remove(dir: BorrowedFd<'_>, name: &[u8]) -> Result<()> {
 pub(crate) struct Aside {
     /// The brick has not been healed as a whole yet.
     is_filling: AtomicBool,
+    /// The value of [`mortar_types::keys::FILLING`] until then.
+    pub(crate) told: String,
     trees: RwLock<Vec<Arc<OwnedFd>>>,
 }
 
@@ -135,7 +138,13 @@ impl Aside {
         };
         let open = |number: u64| at::open_dir(aside.as_fd(), number.to_string().as_bytes()).map(Arc::new);
         let trees = numbers(aside.as_fd())?.into_iter().map(open).collect::<Result<_>>()?;
-        Ok(Self { is_filling: AtomicBool::new(true), trees: RwLock::new(trees) })
+        let doubts = match at::open(root, DOUBTS.as_bytes(), OpenFlags::RDONLY, 0) {
+            Ok(note) => file::read_at(note.as_fd(), 0, DOUBTS_BYTES_MAX)?.to_vec(),
+            Err(Errno::ENOENT) => Vec::new(),
+            Err(error) => return Err(error),
+        };
+        let told = format!("1 {}", String::from_utf8_lossy(&doubts)).trim_end().to_owned();
+        Ok(Self { is_filling: AtomicBool::new(true), told, trees: RwLock::new(trees) })
     }
 
     pub(crate) fn is_filling(&self) -> bool {
@@ -306,6 +315,7 @@ impl OldFiles<'_> {
         at::rmdir(root, ASIDE)?;
         self.aside.is_filling.store(false, Ordering::Relaxed);
         tracing::info!("the brick has been healed as a whole");
-        file::fsync(at::open_dir(root, FOLDER)?.as_fd())
+        file::fsync(at::open_dir(root, FOLDER)?.as_fd())?;
+        remove(root, DOUBTS.as_bytes())
     }
 }

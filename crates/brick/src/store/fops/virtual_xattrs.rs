@@ -50,7 +50,7 @@ impl VirtualXattrs<'_> {
                 Value::Str(path.into())
             }
             OPEN_FD_COUNT => Value::Uint(inode.open_fds().into()),
-            FILLING if self.aside.is_filling() => Value::str("1"),
+            FILLING if self.aside.is_filling() => Value::str(self.aside.told.clone()),
             acl_text::ACCESS_KEY => acl_value(loc, XATTR_ACL_ACCESS)?,
             acl_text::DEFAULT_KEY => acl_value(loc, XATTR_ACL_DEFAULT)?,
             XATTROP_INDEX_GFID => return Ok(Some(self.virtual_gfid(VirtualDir::Pending, XATTROP_INDEX_GFID))),
