@@ -300,6 +300,10 @@ impl Lookups {
             good = self.copies.chosen(gfid).and(among);
             flaws.split = good.is_empty().then_some(gfid);
         }
+        if good.is_empty() && !ctx.pid.is_internal() && self.may_have_good_copy_away(replies, among) {
+            // The kernel would cache the stale size, and read a file of size 0 without asking.
+            return Err(Errno::EIO.into());
+        }
         good = linkto::most_advanced(good, |id| Some(replies[id].as_ref()?.as_ref().ok()?.stat.mode));
         let inode = self.copies.inodes.get(gfid);
         let told = inode.told_size.get();
@@ -356,6 +360,14 @@ impl Lookups {
         };
         let copies = replies.iter().filter(|_| is_asked).filter_map(|(_, reply)| reply.as_ref()?.as_ref().ok());
         copies.map(|reply| of_copy(reply.xdata.as_ref())).max().unwrap_or_default()
+    }
+
+    /// Whether the inode is a file, and a quorum may have changed it with a copy that has not answered.
+    fn may_have_good_copy_away(&self, replies: &LookupReplies, among: ChildSet) -> bool {
+        let is_file = |id| matches!(&replies[id], Some(Ok(reply)) if reply.stat.is_regular() && !linkto::may_be_link(&reply.stat));
+        let is_away =
+            |id| replies[id].as_ref().is_none_or(|reply| reply.as_ref().is_err_and(|it| it.errno == Errno::ENOTCONN));
+        self.children.quorum.is_configured() && among.iter().all(is_file) && replies.ids().any(is_away)
     }
 
     /// Whether the first copy alone shows that a name is absent. Tried for a name that is probably about to be created
