@@ -151,6 +151,46 @@ fn a_new_brick_makes_no_quorum_with_one_that_was_behind() {
 }
 
 #[test]
+fn a_new_brick_is_filled_although_the_only_brick_that_accused_it_leaves() {
+    run("a_new_brick_is_filled_although_the_only_brick_that_accused_it_leaves", || {
+        let lab = started("replica 3 @a @b @c")?;
+        volume(&lab, "heal imap0 disable")?;
+        in_fresh_mount(&lab, "mkdir box && echo text > box/mail && sync box/mail")?;
+        stop_brick(&lab, "b")?;
+        volume(&lab, "replace-brick imap0 @c @d commit force")?;
+        soon(lab.host("gfs1"), "test -d /srv/gfs/d/.glusterfs/mortar/aside")?;
+        volume(&lab, "start imap0 force")?;
+        volume(&lab, "remove-brick imap0 replica 2 @a force accept-loss")?;
+        volume(&lab, "heal imap0 enable")?;
+        soon(lab.host("gfs1"), "grep text /srv/gfs/d/box/mail")
+    });
+}
+
+#[test]
+fn a_file_whose_contents_are_away_is_not_read_as_empty() {
+    run("a_file_whose_contents_are_away_is_not_read_as_empty", || {
+        let lab = started("replica 3 arbiter 1 @a @b @c")?;
+        let within = |command: &str| lab.host("kolab").ok(&format!("cd {SPOOL} && {command}"));
+        cluster::mount_at(&lab, "kolab", SPOOL)?;
+        within("touch early && sync early .")?;
+        stop_brick(&lab, "b")?;
+        within("echo text | tee early > late && sync early late .")?;
+        // Brick a cannot start without its directory.
+        stop_brick(&lab, "a")?;
+        lab.host("gfs1").ok("mv /srv/gfs/a /srv/gfs/away")?;
+        lab.host("gfs1").run("gluster --mode=script volume start imap0 force")?;
+        soon(lab.host("kolab"), &format!("ls {SPOOL} | grep late"))?;
+        for name in ["early", "late"] {
+            let read = within(&format!("cat {name}"));
+            ensure!(!read.as_ref().is_ok_and(|text| text != "text\n"), "{name}: {read:?}");
+        }
+        lab.host("gfs1").ok("mv /srv/gfs/away /srv/gfs/a")?;
+        volume(&lab, "start imap0 force")?;
+        soon(lab.host("kolab"), &format!("grep text {SPOOL}/early && grep text {SPOOL}/late"))
+    });
+}
+
+#[test]
 fn a_new_witness_knows_which_brick_is_behind() {
     run("a_new_witness_knows_which_brick_is_behind", || {
         let lab = cluster::lab(3)?;

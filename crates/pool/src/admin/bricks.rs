@@ -114,7 +114,7 @@ async fn add(mortard: &Mortard, request: api::Add) -> Result<Changed, Error> {
     let mut answer = changed(applied);
     answer.warnings.extend(settled(node, &request.volume).await);
     if !witnesses.is_empty() {
-        fill(node, before.clone(), witnesses).await;
+        fill(node, before.clone(), witnesses, false).await;
     }
     Ok(answer)
 }
@@ -170,8 +170,9 @@ async fn settled(node: &Node, name: &str) -> Vec<String> {
 }
 
 /// Starts the heal that fills the new bricks. Sets the marks again, now that every heald knows the bricks: a heald that
-/// did not know them yet may have found nothing to do on the root and dropped it from its index.
-async fn fill(node: &Arc<Node>, volume: Volume, witnesses: Vec<Accuser>) {
+/// did not know them yet may have found nothing to do on the root and dropped it from its index. `full`: also
+/// walk the tree.
+async fn fill(node: &Arc<Node>, volume: Volume, witnesses: Vec<Accuser>, full: bool) {
     let empty: Vec<String> = witnesses.iter().flat_map(|witness| witness.empty.clone()).collect();
     if let Some(now) = node.view().state.volumes.get(&volume.name) {
         mark_dirty(node, now, &empty).await;
@@ -184,7 +185,7 @@ async fn fill(node: &Arc<Node>, volume: Volume, witnesses: Vec<Accuser>) {
             let view = node.view();
             let Some(now) = view.state.volumes.get(&volume.name) else { return };
             let healing = match marked {
-                Ok(()) => heal::run(&node, now, false).await,
+                Ok(_) => heal::run(&node, now, full).await,
                 Err(error) => Err(error),
             };
             match healing {
@@ -271,16 +272,31 @@ async fn remove_commit(mortard: &Mortard, request: api::RemoveCommit) -> Result<
     let task = before.task.as_ref().filter(|task| task.mode == TaskMode::Decommission).map(|task| task.id);
     let departure = Departure { volume: before, bricks: &bricks, accept_loss: request.accept_loss };
     let mut warnings = if force { departure.hand_on(mortard).await? } else { departure.check_emptied(node).await? };
-    let shrinks_sets =
-        volume_after(&view.state, &command, &request.volume).is_some_and(|it| it.layout != before.layout);
+    let shrunk = volume_after(&view.state, &command, &request.volume).filter(|it| it.layout != before.layout);
+    // The leaving bricks may be the only ones whose marks say what a new brick lacks.
+    let is_started = before.state == VolumeState::Started;
+    let fillers = if shrunk.is_some() && is_started { departure.fillers(node).await } else { Vec::new() };
+    if !fillers.is_empty() {
+        accuse(node, before, &accusers_in(before, &fillers), false, Marking::Anew).await?;
+    }
     hooks::around(node, Operation::RemoveBrick, &request.volume, &[], node.write(command)).await?;
-    if shrinks_sets {
+    if shrunk.is_some() {
         BrickSetup::of(&view.state, before.id, force, &bricks).leave(node).await;
     }
-    if before.state == VolumeState::Started {
+    if is_started {
         warnings.extend(settle(node, before).await.warnings);
     }
+    if let Some(after) = shrunk.filter(|_| !fillers.is_empty()) {
+        let witnesses = accusers_in(&after, &fillers);
+        fill(node, after, witnesses, true).await;
+    }
     Ok(api::Removal { task, warnings })
+}
+
+/// The result of [`Departure::fillers`], with the places that the bricks have in `volume`.
+fn accusers_in(volume: &Volume, fillers: &[(String, Vec<String>)]) -> Vec<Accuser> {
+    let place = |id: &String| volume.bricks.iter().position(|brick| brick.brick_id == *id);
+    fillers.iter().filter_map(|(id, empty)| Some(Accuser { brick: place(id)?, empty: empty.clone() })).collect()
 }
 
 /// The bricks of the same set, as witnesses that the brick at `index` is empty.
@@ -340,7 +356,7 @@ async fn joined(
     match done {
         Ok((mut answer, witnesses)) => {
             answer.warnings.extend(settled(node, &before.name).await);
-            fill(node, before.clone(), witnesses).await;
+            fill(node, before.clone(), witnesses, false).await;
             Ok(answer)
         }
         Err(error) => {

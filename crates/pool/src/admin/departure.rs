@@ -104,6 +104,24 @@ impl Departure<'_> {
         join_all(checks).await.into_iter().filter_map(Result::transpose).collect()
     }
 
+    /// The id of each whole brick that stays beside bricks which are still being filled, with the ids of those.
+    pub(super) async fn fillers(&self, node: &Node) -> Vec<(String, Vec<String>)> {
+        let mut fillers = Vec::new();
+        for (_, set) in self.sets() {
+            let members = self.read_set(node, set).await;
+            let those = |is_new: bool| {
+                let is_so =
+                    move |it: &&SetMember| it.testimony.as_ref().is_some_and(|own| own.is_being_filled == is_new);
+                members.iter().filter(|it| !it.leaves && !it.is_out_of_service).filter(is_so)
+            };
+            let new: Vec<String> = those(true).map(|it| it.id.clone()).collect();
+            if !new.is_empty() {
+                fillers.extend(those(false).filter(|it| it.keeps_data()).map(|it| (it.id.clone(), new.clone())));
+            }
+        }
+        fillers
+    }
+
     async fn check_set(&self, node: &Node, set: &[Brick]) -> Result<Option<String>, Error> {
         let members = self.read_set(node, set).await;
         let leaving: Vec<String> = set.iter().filter(|brick| self.leaves(brick)).map(named).collect();

@@ -250,8 +250,8 @@ impl Unfit {
     }
 }
 
-/// Makes the bricks in `good` accuse this brick of missing everything.
-async fn accuse_from(node: &Node, own: &LocalBrick, good: &[String], marking: Marking) -> Result<(), String> {
+/// Makes the bricks in `good` accuse this brick of missing everything. Returns the indexes of those that do.
+async fn accuse_from(node: &Node, own: &LocalBrick, good: &[String], marking: Marking) -> Result<Vec<usize>, String> {
     let empty = vec![own.id().to_owned()];
     let witnesses: Vec<Accuser> = own
         .others()
@@ -261,7 +261,7 @@ async fn accuse_from(node: &Node, own: &LocalBrick, good: &[String], marking: Ma
     if witnesses.is_empty() {
         return Err("no other brick of its replica set that has everything can be asked".to_owned());
     }
-    accuse(node, &own.volume, &witnesses, false, marking).await.map_err(|error| error.message)?;
+    let accusers = accuse(node, &own.volume, &witnesses, false, marking).await.map_err(|error| error.message)?;
     if own.volume.option(fence::OPTION) == Some(fence::WITNESS) {
         // No client may use this brick alone. The pool refuses the fence if the other brick is fenced, and that fence
         // then keeps clients away.
@@ -270,7 +270,7 @@ async fn accuse_from(node: &Node, own: &LocalBrick, good: &[String], marking: Ma
             tracing::info!(brick = own.id(), %error, "the brick is not fenced");
         }
     }
-    Ok(())
+    Ok(accusers)
 }
 
 /// Waits until members that have bricks of the same set answer, for as long as they may still be starting.
@@ -370,22 +370,27 @@ async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
     ages.waiting.lock().insert(own.path.clone());
     // The command that has added a brick has accused it already, unless the volume was stopped.
     let marking = if joining == Some(Joining::Added) { Marking::Again } else { Marking::Anew };
-    accuse_from(&ages.node, own, &good, marking).await.map_err(|reason| {
+    let accusers = accuse_from(&ages.node, own, &good, marking).await.map_err(|reason| {
         let advice = "Its contents are older than what it has acknowledged. It starts when a good brick of its replica set is \
                       up, or as it is by 'volume start VOLUME force'.";
         Refused::Now(format!("{} ({reason})", advice.replace("VOLUME", &own.volume.name)))
     })?;
-    note_doubts(&ages.node, own).await.map_err(|error| Refused::Now(format!("{}: {error}", brick_state::DOUBTS)))?;
+    note_doubts(&ages.node, own, &accusers)
+        .await
+        .map_err(|error| Refused::Now(format!("{}: {error}", brick_state::DOUBTS)))?;
     ages.waiting.lock().remove(&own.path);
     raise(ages, own, &others).await;
     Ok(())
 }
 
 /// Records on a brick that starts empty which others may be behind, because their accusations on it are lost
-/// ([`mortar_logic::replicate::doubts`]).
-async fn note_doubts(node: &Node, own: &LocalBrick) -> std::io::Result<()> {
+/// ([`mortar_logic::replicate::doubts`]). It also doubts those that are no `accusers`: they do not know what it lacks.
+async fn note_doubts(node: &Node, own: &LocalBrick, accusers: &[usize]) -> std::io::Result<()> {
     let others: Vec<_> = own.others().map(|other| &own.volume.bricks[other]).collect();
-    let doubts = if others.len() > 1 { may_be_behind(node, &own.volume, &others).await } else { Vec::new() };
+    let behind = if others.len() > 1 { may_be_behind(node, &own.volume, &others).await } else { Vec::new() };
+    let ids = own.others().map(|other| (other, own.volume.bricks[other].brick_id.as_str()));
+    let doubted = ids.filter(|(other, id)| !accusers.contains(other) || behind.iter().any(|behind| behind == id));
+    let doubts: Vec<String> = doubted.map(|(_, id)| id.to_owned()).collect();
     if !doubts.is_empty() {
         tracing::warn!(brick = own.id(), ?doubts, "until it is filled, it makes no quorum with only these bricks");
     }

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use mortar_api::{Error, ErrorKind};
 use mortar_client::BrickClient;
 use mortar_logic::pool::Volume;
@@ -23,6 +24,9 @@ use crate::members::node::Node;
 /// Bricks that run on a network that works answer in milliseconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const MARK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long further witnesses are awaited once enough have the mark. With one of them down, the set has no quorum until
+/// the empty brick runs.
+const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a command waits for the dirty mark of a new brick, which it can do without.
 const DIRTY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -44,7 +48,7 @@ pub(crate) struct Accuser {
 }
 
 /// Marks the roots. For each empty brick, at least one witness that is no arbiter must take the mark; with `all`, every
-/// witness must.
+/// witness must. Returns the indexes of those that have.
 ///
 /// # Errors
 /// When too few witnesses take the mark. Marks that were set stay; they only cost a heal that finds nothing.
@@ -54,7 +58,7 @@ pub(crate) async fn accuse(
     witnesses: &[Accuser],
     all: bool,
     marking: Marking,
-) -> Result<(), Error> {
+) -> Result<Vec<usize>, Error> {
     let graph = connect::as_client(node, volume)?;
     let bricks = graph.bricks();
     let marks = witnesses.iter().map(|witness| async move {
@@ -64,11 +68,19 @@ pub(crate) async fn accuse(
             Ok(false) | Err(_) => None,
         }
     });
-    let marked: Vec<&Accuser> = futures::future::join_all(marks).await.into_iter().flatten().collect();
-    // An arbiter has nothing to fill a brick with.
-    let has_data = |witness: &&&Accuser| volume.bricks.get(witness.brick).is_some_and(|brick| !brick.arbiter);
-    let known = |id: &String| marked.iter().filter(has_data).any(|witness| witness.empty.contains(id));
-    if (all && marked.len() < witnesses.len()) || !witnesses.iter().flat_map(|witness| &witness.empty).all(known) {
+    let is_enough = |marked: &[&Accuser]| {
+        // An arbiter has nothing to fill a brick with.
+        let has_data = |witness: &&&Accuser| volume.bricks.get(witness.brick).is_some_and(|brick| !brick.arbiter);
+        let known = |id: &String| marked.iter().filter(has_data).any(|witness| witness.empty.contains(id));
+        (!all || marked.len() == witnesses.len()) && witnesses.iter().flat_map(|witness| &witness.empty).all(known)
+    };
+    let (mut marks, mut marked) = (marks.collect::<FuturesUnordered<_>>(), Vec::new());
+    loop {
+        let limit = if is_enough(&marked) { OTHERS_TIMEOUT } else { 2 * MARK_TIMEOUT };
+        let Ok(Some(witness)) = tokio::time::timeout(limit, marks.next()).await else { break };
+        marked.extend(witness);
+    }
+    if !is_enough(&marked) {
         return Err(Error::new(
             ErrorKind::Unreachable,
             format!(
@@ -78,7 +90,7 @@ pub(crate) async fn accuse(
         )
         .with_hint("See 'volume status'; all bricks must be online."));
     }
-    Ok(())
+    Ok(marked.iter().map(|witness| witness.brick).collect())
 }
 
 /// Gives the roots of the `empty` bricks, which run by now, a dirty mark, so that their own indexes and healers know of
