@@ -272,6 +272,9 @@ pub struct BrickReport {
     /// How many entries have been in the brick's index for longer than a heal takes to begin.
     #[serde(default)]
     pub waiting: u64,
+    /// While the brick is being filled: the ids of the bricks that may have been behind when it joined.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub doubts: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -74,7 +74,7 @@ impl Newcomers {
         if !bricks[id].abilities().was_filling {
             return None;
         }
-        self.answer(bricks, id).map_or(Some(ChildSet::all(bricks.len())), |answer| answer.doubts)
+        self.answer(bricks, id).map_or_else(|| Some(ChildSet::all(bricks.len())), |answer| answer.doubts)
     }
 
     fn answer(&self, bricks: &Bricks, id: SubvolId) -> Option<Answer> {

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use mortar_api::status::{BrickProcess, Finding, Severity};
-use mortar_types::ChildSet;
+use mortar_types::{ChildSet, SubvolId};
 use uuid::Uuid;
 
 use super::{Observation, Standing, at, disks, faults, finding, listed, remedy, remedy_on};
 use crate::pool::{Brick, Volume, VolumeLayout, fence};
+use crate::replicate::doubts::know_enough;
 use crate::replicate::quorum::Quorum;
 
 pub(super) fn find(observed: &Observation<'_>) -> Vec<Finding> {
@@ -114,9 +115,18 @@ fn is_usable(observed: &Observation<'_>, volume: &Volume, set: &[Brick], there: 
     match volume.layout {
         VolumeLayout::Distribute | VolumeLayout::Disperse { .. } => true,
         VolumeLayout::Replicate { .. } => {
-            quorum(volume).is_met(there.iter().copied().collect::<ChildSet>(), there.len())
+            let members: ChildSet = there.iter().copied().collect();
+            quorum(volume).is_met(members, there.len()) && !are_doubted(observed, volume, set, members)
         }
     }
+}
+
+/// Whether clients refuse the quorum `members` because of a new brick's [`crate::replicate::doubts`].
+fn are_doubted(observed: &Observation<'_>, volume: &Volume, set: &[Brick], members: ChildSet) -> bool {
+    let doubts = |at: SubvolId| observed.brick_report(volume, &set[at.0]).map_or(&[][..], |report| &report.doubts);
+    let all = ChildSet::all(set.len());
+    let doubted = all.filter(|at| members.iter().any(|new| doubts(new).contains(&set[at.0].brick_id)));
+    !know_enough(members, all, all.filter(|at| !doubts(at).is_empty()), doubted)
 }
 
 /// What the loss of these bricks means to applications.
@@ -193,11 +203,11 @@ fn together(volume: &Volume, set: &[Brick]) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use mortar_api::status::{BrickProcess, Trouble};
+    use mortar_api::status::{BrickProcess, NodeReport, Trouble};
 
     use super::super::fixture::Pool;
 
-    fn process(process: BrickProcess) -> impl Fn(&mut mortar_api::status::NodeReport) {
+    fn process(process: BrickProcess) -> impl Fn(&mut NodeReport) {
         move |report| report.bricks[0].process = process.clone()
     }
 
@@ -273,6 +283,16 @@ mod tests {
         assert!(is_stopped(alone.clone().fenced(1)), "the brick that is left has missed changes");
         assert!(is_stopped(alone.clone().without_quorum()), "nobody can agree on a fence");
         assert!(!is_stopped(alone.fenced(2).without_quorum()), "it is agreed already");
+    }
+
+    #[test]
+    fn a_new_brick_is_no_quorum_with_one_that_it_doubts() {
+        let is_stopped = |away| {
+            let doubts = |report: &mut NodeReport| report.bricks[0].doubts = vec!["imap0-client-1".to_owned()];
+            let pool = Pool::replica_3().guarded().told(3, doubts).without(away, Trouble::Silent);
+            pool.found().contains(&"write-quorum gfs1:/srv/gfs/brick".to_owned())
+        };
+        assert_eq!([1, 2, 3].map(is_stopped), [true, false, false]);
     }
 
     #[test]

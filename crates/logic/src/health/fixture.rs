@@ -58,6 +58,7 @@ fn report() -> NodeReport {
         refused: Vec::new(),
         rates: Rates::default(),
         waiting: 0,
+        doubts: Vec::new(),
     };
     NodeReport {
         program: "0.1.0".to_owned(),

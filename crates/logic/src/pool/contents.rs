@@ -86,7 +86,9 @@ impl SetMember {
         });
         let doubts = |other: &Self| other.testimony.as_ref().is_some_and(|theirs| theirs.doubts.contains(&self.id));
         let doubter = set.iter().position(doubts).filter(|_| set.iter().any(|other| other.testimony.is_none()));
-        accused.or(doubter.map(|by| Shortfall::Doubted { by })).or_else(|| self.is_fenced.then_some(Shortfall::Fenced))
+        accused
+            .or_else(|| doubter.map(|by| Shortfall::Doubted { by }))
+            .or_else(|| self.is_fenced.then_some(Shortfall::Fenced))
     }
 }
 

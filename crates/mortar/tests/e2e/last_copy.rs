@@ -159,7 +159,10 @@ fn a_new_brick_is_filled_although_the_only_brick_that_accused_it_leaves() {
         stop_brick(&lab, "b")?;
         volume(&lab, "replace-brick imap0 @c @d commit force")?;
         soon(lab.host("gfs1"), "test -d /srv/gfs/d/.glusterfs/mortar/aside")?;
-        volume(&lab, "start imap0 force")?;
+        // Otherwise the daemon would go on trying to make b accuse the new brick.
+        lab.host("gfs1").kill_all();
+        cluster::start_daemon(lab.host("gfs1"))?;
+        soon(lab.host("gfs1"), "test $(gluster volume status imap0 | grep -c '^Brick.* Y ') = 3")?;
         volume(&lab, "remove-brick imap0 replica 2 @a force accept-loss")?;
         volume(&lab, "heal imap0 enable")?;
         soon(lab.host("gfs1"), "grep text /srv/gfs/d/box/mail")

@@ -11,6 +11,7 @@ use mortar_api::status::{
 use mortar_logic::pool::{Brick, Volume, VolumeState};
 use mortar_observe::metrics::names;
 use mortar_rpc::control::{Client, Error};
+use mortar_sys::brick_state;
 
 use super::disks::Disks;
 use super::waiting::Waiting;
@@ -106,6 +107,9 @@ impl Sampler {
                     // Do not read the index from a disk that hangs.
                     if !disk.silent && volume.layout.heals() && !heal_runs {
                         report.waiting = before.waiting.look(Path::new(&brick.path));
+                    }
+                    if !disk.silent && volume.layout.set_len() > 2 {
+                        report.doubts = doubts_of(&brick.path).await;
                     }
                 }
                 let is_new = before.first.get_or_insert_with(Instant::now).elapsed() < COMES_UP_WITHIN;
@@ -209,6 +213,7 @@ impl BrickSampler {
             refused: observed.refused.clone(),
             rates,
             waiting: 0,
+            doubts: Vec::new(),
         };
         let name = format!("{}:{}", brick.host, brick.path);
         let pid = self.running.map(|(pid, _)| pid);
@@ -291,6 +296,14 @@ async fn observe(control: &Path) -> Option<Observed> {
         }
     };
     tokio::time::timeout(ANSWER_TIMEOUT, asking).await.ok().flatten()
+}
+
+/// The bricks that the one at `path` doubts. None if its disk does not tell within a second.
+async fn doubts_of(path: &str) -> Vec<String> {
+    let brick = std::path::PathBuf::from(path);
+    let read = move || if brick_state::is_whole(&brick) { None } else { brick_state::doubts(&brick).ok() };
+    let told = tokio::time::timeout(Duration::from_secs(1), tokio::task::spawn_blocking(read)).await;
+    told.ok().and_then(Result::ok).flatten().unwrap_or_default()
 }
 
 /// Whether a write to the brick's own test file fails with an I/O error. Asked only while no process of the brick does the same.
