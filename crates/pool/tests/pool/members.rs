@@ -113,7 +113,11 @@ async fn detached_nodes_are_free_again() {
         members.peers.is_empty() && members.freshness.quorum
     })
     .await;
-    second.probe(&first).await;
+    // It says "Try again" until it has finished leaving.
+    wait_for("the second to take the first in", Duration::from_secs(30), async || {
+        second.ask(&Probe { host: "127.78.5.1".to_owned() }).await.is_ok_and(|probed| probed == Probed::Added)
+    })
+    .await;
     first.end().await;
     second.end().await;
 }
