@@ -65,7 +65,11 @@ impl DataMarks {
             let flushed = self.flush(inode, grant, release.clear, 1).await;
             release.set_flushed(flushed);
         }
-        if release.leaves_mark() || self.changelogs.fences.fence(release.lost).await.is_err() {
+        // Other clients may go on with the copies that were lost here, and accuse those that are left.
+        if release.leaves_mark() || !release.lost.is_empty() && !self.children.is_quorum(release.clear) {
+            return ChildSet::NONE;
+        }
+        if self.changelogs.fences.fence(release.lost).await.is_err() {
             return ChildSet::NONE;
         }
         // A brick may have revoked the lock during the flush.

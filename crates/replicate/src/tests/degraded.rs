@@ -150,6 +150,26 @@ async fn a_child_lost_with_unflushed_data_is_accused_at_the_end_of_the_burst() {
     assert_eq!(volume.counters(0, &["a"], "trusted.afr.dirty"), "00000000 00000000 00000000");
 }
 
+/// As when a server is cut off with a client on it.
+#[tokio::test(start_paused = true)]
+async fn a_client_that_is_left_with_one_of_three_copies_accuses_nobody() {
+    let volume = Volume::new(3);
+    let client = volume.client();
+    let file = client.file("a").await;
+    client.write(file, 0, "one").await.unwrap();
+    volume.bricks[1..].iter().for_each(|brick| brick.set_up(false));
+    idle().await;
+    assert_eq!(volume.counters(0, &["a"], "trusted.afr.dirty"), "00000001 00000000 00000000");
+
+    volume.bricks[0].set_up(false);
+    volume.bricks[1..].iter().for_each(|brick| brick.set_up(true));
+    let other = volume.client();
+    other.write((file.0, other.open(file.0, 2).await.unwrap()), 0, "two").await.unwrap();
+    other.layer.quiesce().await;
+    volume.bricks[0].set_up(true);
+    assert_eq!(volume.client().read((file.0, Fd::ANONYMOUS)).await.unwrap(), "two");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_failed_fsync_accuses_its_child() {
     let volume = Volume::new(2);
