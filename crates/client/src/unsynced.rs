@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use mortar_types::open_flags::O_DSYNC;
-use mortar_types::{Errno, Fd, Gfid, Outcome, Reply, Request};
+use mortar_types::{Errno, Fd, Gfid, Outcome, Reply, Request, keys};
 
 /// After this time every file system has written a change by itself.
 const COMMITTED_AFTER: Duration = Duration::from_secs(60);
@@ -26,6 +26,8 @@ pub(super) struct DiskUse {
     /// The file of a sync, or of a write, which may carry one.
     file: Option<(Gfid, Fd)>,
     is_sync: bool,
+    /// The sync of a directory on a file's path, which leaves the directory's loss to the application.
+    is_of_path: bool,
     began: Instant,
 }
 
@@ -39,7 +41,9 @@ impl DiskUse {
             (None, None) => [request.gfid(), None],
             (made, removed) => [made, removed].map(|name| name.map(|(parent, _)| parent)),
         };
-        Some(Self { changes, file: request.gfid().zip(request.fd()), is_sync, began: Instant::now() })
+        let is_of_path = matches!(request, Request::Fsyncdir(_))
+            && request.xdata().is_some_and(|xdata| xdata.contains(keys::INTERNAL_FOP));
+        Some(Self { changes, file: request.gfid().zip(request.fd()), is_sync, is_of_path, began: Instant::now() })
     }
 }
 
@@ -54,7 +58,7 @@ impl Unsynced {
             if self.named.get(&gfid).is_some_and(|(_, at)| *at <= used.began) {
                 self.named.remove(&gfid);
             }
-            if used.is_sync {
+            if used.is_sync && !used.is_of_path {
                 return self.report(gfid, fd);
             }
             if let (Reply::WriteReply(reply), true) = (reply, self.lost.contains_key(&gfid)) {
@@ -118,6 +122,7 @@ fn drop_committed<T>(changes: &mut HashMap<Gfid, T>, now: Instant, made_at: fn(&
 #[cfg(test)]
 mod tests {
     use mortar_types::fop::{AckReply, EntryReply, Fsync, Fsyncdir, Link, Write};
+    use mortar_types::{Dict, Value};
 
     use super::*;
 
@@ -144,6 +149,17 @@ mod tests {
             unsynced.power_cut(Instant::now(), [(FILE, Fd(1))].into_iter());
             assert_eq!(succeeds(&mut unsynced, fsync(1)), is_synced);
         }
+    }
+
+    #[test]
+    fn the_sync_of_another_files_path_neither_gets_nor_takes_the_loss_of_a_directory() {
+        let mut unsynced = Unsynced::default();
+        succeeds(&mut unsynced, Link { gfid: FILE, new_parent: Gfid::ROOT, new_name: "new".into(), xdata: None });
+        unsynced.power_cut(Instant::now(), std::iter::empty());
+        let internal = Dict::new().with(keys::INTERNAL_FOP, Value::str("yes"));
+        let sync = |fd, xdata| Fsyncdir { gfid: Gfid::ROOT, fd, datasync: 0, xdata };
+        assert!(succeeds(&mut unsynced, sync(Fd::ANONYMOUS, Some(internal))));
+        assert!(!succeeds(&mut unsynced, sync(Fd(2), None)));
     }
 
     #[test]

@@ -57,8 +57,15 @@ pub(super) async fn cut(target: Target<'_>, size: u64, size_before: u64) -> Outc
     if size_before > file.geometry.0.get() || file.memory.lock().may_have_pieces(file.geometry) {
         pieces::remove(layer, &root, file.gfid, doomed.clone(), removed).await?;
     }
-    if !doomed.is_empty() {
-        // The pieces lie on other bricks than the size, and a power cut there must not bring them back.
+    // The pieces lie on other bricks than the size, and a power cut there must not bring them back.
+    if !doomed.is_empty()
+        && let Err(failure) = layer.directories.sync(&root, Directory::Pieces).await
+    {
+        if failure.errno != Errno::EIO || failure.lacks_a_copy() {
+            return Err(failure);
+        }
+        // A power cut has undone changes of some file's pieces, which the sync reports once.
+        pieces::remove(layer, &root, file.gfid, doomed, |_, _| ()).await?;
         layer.directories.sync(&root, Directory::Pieces).await?;
     }
     let build = |gfid, fd: Fd| match fd.is_anonymous() {

@@ -3,9 +3,9 @@
 use mortar_shard::format;
 use mortar_types::fop::*;
 use mortar_types::open_flags::{O_APPEND, O_RDWR, O_SYNC, O_TRUNC};
-use mortar_types::{Context, Dict, Errno, FirstContents, Gfid, Iatt, Timespec, Value, keys};
+use mortar_types::{Context, Dict, Errno, FirstContents, FopKind, Gfid, Iatt, Timespec, Value, keys};
 
-use crate::volume::{Client, PIECE, Volume, bytes, creation};
+use crate::volume::{Client, Loss, PIECE, Volume, bytes, creation};
 
 const ROOT: Gfid = Gfid::ROOT;
 const ONE_ENTRY_BYTES: u32 = 300;
@@ -89,6 +89,17 @@ async fn a_failed_fsync_is_made_up_for_and_a_lost_piece_is_reported() {
         .unwrap();
     assert_eq!(client.fsync(file).await.unwrap_err().errno, Errno::EIO);
     client.fsync(file).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_truncation_does_not_fail_for_a_loss_among_other_files_pieces() {
+    let Some(volume) = Volume::new() else { return };
+    let client = volume.client();
+    let file = client.open(client.put("f", 3).await, O_RDWR).await;
+    let loss = Loss::Reported(FopKind::Fsyncdir);
+    assert_eq!(client.despite(&[loss], client.truncate(file, 2 * PIECE)).await.unwrap().post.size, 2 * PIECE);
+    // Each sync reaches two bricks.
+    assert_eq!(client.despite(&[loss; 3], client.truncate(file, 1)).await.unwrap_err().errno, Errno::EIO);
 }
 
 #[tokio::test]

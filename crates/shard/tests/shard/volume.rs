@@ -123,6 +123,8 @@ pub(crate) enum Loss {
     After(FopKind),
     /// The request reaches only a copy that lacks the inode.
     Stale(FopKind),
+    /// The sync reports an earlier power cut.
+    Reported(FopKind),
 }
 
 /// What a client's connections share.
@@ -169,12 +171,15 @@ impl Link {
         ctx
     }
 
+    /// Takes the loss if it is the next one.
+    fn is_due(&self, loss: Loss) -> bool {
+        let mut losses = self.line.losses.lock();
+        losses.front() == Some(&loss) && losses.pop_front().is_some()
+    }
+
     /// Recalls everything from the client if this is the next loss.
     fn suffers(&self, loss: Loss) -> bool {
-        let is_due = {
-            let mut losses = self.line.losses.lock();
-            losses.front() == Some(&loss) && losses.pop_front().is_some()
-        };
+        let is_due = self.is_due(loss);
         let sink = self.sink.lock().clone().filter(|_| is_due);
         let what = [Recalled::everything()].into();
         sink.inspect(|sink| sink.upcall(Upcall::Recall { id: 0, what, release: RecallGuard::default() }));
@@ -200,6 +205,9 @@ impl Fops for Link {
         }
         if self.suffers(Loss::Stale(kind)) {
             return Err(Errno::ESTALE.into());
+        }
+        if self.is_due(Loss::Reported(kind)) {
+            return Err(Errno::EIO.into());
         }
         self.line.log.lock().push(request.clone());
         let outcome = self.top.call(&self.ctx(ctx), request).await;
