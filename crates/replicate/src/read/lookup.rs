@@ -1,5 +1,6 @@
 //! Lookup on all children, and caching which copies of the inode are good.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -315,8 +316,11 @@ impl Lookups {
         let suits = |id: &SubvolId| good[*id] && known.readable.latest[*id];
         let bearer = if bearers.len() == 1 { bearers.first().filter(suits) } else { None };
         let from = bearer.or_else(|| self.reader.choose_latest(good, gfid, ctx, &known));
-        // A lookup also succeeds in a split-brain: it uses the first copy that has the inode.
-        let from = from.or_else(|| among.first()).ok_or(Errno::EIO)?;
+        // A lookup also succeeds in a split-brain. It uses the longest copy, because the kernel ends a read at that size
+        // without asking.
+        let size =
+            |id: SubvolId| Some(replies[id].as_ref()?.as_ref().ok().filter(|it| it.stat.is_regular())?.stat.size);
+        let from = from.or_else(|| among.iter().min_by_key(|id| Reverse(size(*id)))).ok_or(Errno::EIO)?;
         if !request.name.is_empty() {
             self.hints.note(request.parent, &request.name, Hint { gfid, kind });
         }

@@ -73,6 +73,47 @@ async fn a_directory_stays_while_one_copy_alone_knows_that_it_is_empty() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_accused_copy_that_is_empty_too_completes_the_quorum_of_an_rmdir() {
+    for has_directory in [true, false] {
+        let volume = Volume::new(3);
+        let client = volume.client();
+        volume.bricks[2].set_up(has_directory);
+        let dir = client.mkdir(Gfid::ROOT, "d").await.unwrap();
+        client.layer.quiesce().await;
+        volume.bricks[2].set_up(false);
+        client.create(dir, "a").await.unwrap();
+        client.unlink(dir, "a").await.unwrap();
+        client.layer.quiesce().await;
+        volume.bricks[2].set_up(true);
+        volume.bricks[1].set_up(false);
+        let removed = client.fop(Rmdir { parent: Gfid::ROOT, flags: 0, name: "d".into(), xdata: None }).await;
+        assert_eq!(removed.is_ok(), has_directory, "{removed:?}");
+        assert_eq!(volume.bricks[0].at(&["d"]).is_none(), has_directory, "a refused rmdir removes nothing");
+        assert!(volume.bricks[2].at(&["d"]).is_none());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_in_split_brain_has_the_size_of_its_longest_copy() {
+    for longer in 0..2 {
+        let volume = Volume::new(2);
+        let client = volume.client();
+        let (gfid, _) = client.file("f").await;
+        client.layer.quiesce().await;
+        for (alone, size) in [(longer, 4), (1 - longer, 0)] {
+            volume.bricks[1 - alone].set_up(false);
+            let client = volume.client();
+            client.truncate(gfid, size).await.unwrap();
+            client.layer.quiesce().await;
+            volume.bricks[1 - alone].set_up(true);
+        }
+        let client = volume.client();
+        assert_eq!(client.lookup(Gfid::ROOT, "f").await.unwrap().stat.size, 4, "copy {longer} is longer");
+        assert_eq!(client.open(gfid, 0).await.unwrap_err().errno, Errno::EIO);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_directory_stays_while_no_copy_knows_both_its_names_and_those_beside_it() {
     let volume = Volume::new(3);
     let client = volume.client();

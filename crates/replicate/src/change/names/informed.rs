@@ -120,7 +120,7 @@ impl Informed {
                 continue;
             }
             // A stale copy takes part only if the quorum needs it, or if it would have to be fenced.
-            if is_whole && !(has_quorum && self.children.is_quorum(able)) {
+            if !(has_quorum && self.children.is_quorum(able)) {
                 able = able.or(empty);
                 if able != targets {
                     cov_mark::hit!(copy_with_removed_names_is_left_out_of_rmdir);
