@@ -4,12 +4,17 @@
 //! client, but cannot while the sole client is silent or disconnected. If that client sends its changes later, they
 //! must not overwrite newer changes of other clients.
 //!
-//! The memory is bounded. What was forgotten counts as changed.
+//! The memory is bounded. What was forgotten counts as changed. What happened before the brick's start, or on another
+//! brick, shows only in the times that clients have given the file ([`ChangedPart::is_newer`]).
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
 
-use mortar_types::Gfid;
+use mortar_types::{Gfid, Iatt, Timespec};
+
+/// A mount's own changes of a file overtake an answered one only if they follow it within this time.
+pub const OWN_WITHIN: Duration = Duration::from_millis(500);
 
 /// Limits the remembered changes, to about 12 MB.
 const NOTED_MAX: usize = 131_072;
@@ -21,6 +26,26 @@ pub enum ChangedPart<'a> {
     Attributes(Gfid),
     /// Where a name in a directory leads.
     Name(Gfid, &'a [u8]),
+}
+
+impl ChangedPart<'_> {
+    /// Whether the times show that another client has changed this part of `file` after a change that was answered at
+    /// `time`. For a name, `file` is what it leads to. A directory's times also move with its names, so they tell nothing.
+    pub fn is_newer(self, file: &Iatt, time: Timespec) -> bool {
+        !file.is_dir()
+            && is_later(file.ctime, time)
+            && match self {
+                Self::Contents(_) => is_later(file.mtime, time),
+                Self::Attributes(_) => file.mtime != file.ctime,
+                Self::Name(..) => true,
+            }
+    }
+}
+
+/// Whether `stored` is too late to come from the mount that has answered a change at `time`.
+pub fn is_later(stored: Timespec, time: Timespec) -> bool {
+    let nanos = |time: Timespec| i128::from(time.sec) * 1_000_000_000 + i128::from(time.nsec);
+    nanos(stored) - nanos(time) > OWN_WITHIN.as_nanos().cast_signed()
 }
 
 /// The last change of one part: its client and its number.
@@ -119,6 +144,21 @@ mod tests {
         changes.note(FILE, 2);
         changes.note(FILE, 1);
         assert!(changes.is_overtaken(FILE, 1, since), "another one came in between");
+    }
+
+    #[test]
+    fn times_show_a_later_change_of_the_same_part() {
+        let (gfid, at) = (Gfid([7; 16]), |ms: u32| Timespec::new(i64::from(ms / 1000), ms % 1000 * 1_000_000));
+        let newer = |mode, mtime, ctime| {
+            let file = Iatt { mode, mtime: at(mtime), ctime: at(ctime), ..Iatt::default() };
+            [FILE, ChangedPart::Attributes(gfid), ChangedPart::Name(gfid, b"a")]
+                .map(|part| part.is_newer(&file, at(1800)))
+        };
+        assert_eq!(newer(0o100_644, 2300, 2300), [false; 3], "the mount's own next write");
+        assert_eq!(newer(0o100_644, 9000, 1000), [false; 3], "utimes(2) has set a future time");
+        assert_eq!(newer(0o100_644, 2301, 2301), [true, false, true], "written");
+        assert_eq!(newer(0o100_644, 1000, 2301), [false, true, true], "renamed, or given another mode");
+        assert_eq!(newer(0o040_755, 2301, 2302), [false; 3]);
     }
 
     proptest! {

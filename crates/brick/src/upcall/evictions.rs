@@ -10,10 +10,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use bytes::Bytes;
 use mortar_logic::locks::MountId;
 use mortar_logic::overtaken::{ChangedPart, Overtaken};
+use mortar_types::fop::Lookup;
 use mortar_types::open_flags::O_TRUNC;
-use mortar_types::{Belief, ClientId, Context, Errno, FopKind, Outcome, RecallGuard, Recalled, Request, Upcall, keys};
+use mortar_types::{
+    Belief, ClientId, Context, Dict, Errno, FopKind, Gfid, Outcome, Pid, RecallGuard, Recalled, Request, Upcall, Value,
+    keys,
+};
 use parking_lot::Mutex;
 
 use super::PromiseLayer;
@@ -183,7 +188,7 @@ impl PromiseLayer {
         let mut parts: Vec<ChangedPart<'_>> = effects.changes.iter().filter_map(part).collect();
         // Removing or replacing a file also destroys what other clients have written to it.
         parts.extend(victim.map(ChangedPart::Contents));
-        if self.evictions.is_overtaken(&touch, &parts, since) {
+        if self.evictions.is_overtaken(&touch, &parts, since) || self.has_newer(ctx, &parts).await {
             let (fop, client) = (request.kind().label(), ctx.client.0);
             tracing::warn!(
                 client,
@@ -193,6 +198,27 @@ impl PromiseLayer {
             return Err(Belief::OVERTAKEN.into());
         }
         Ok(())
+    }
+
+    /// Whether the stored times show a change after this one. Only those count that clients have stamped: the disk's own
+    /// also move with marks and heals.
+    async fn has_newer(&self, ctx: &Context, parts: &[ChangedPart<'_>]) -> bool {
+        let Some(time) = ctx.time else { return false };
+        for part in parts {
+            let (gfid, parent, name) = match *part {
+                ChangedPart::Contents(gfid) | ChangedPart::Attributes(gfid) => (gfid, Gfid::NULL, Bytes::new()),
+                ChangedPart::Name(parent, name) => (Gfid::NULL, parent, Bytes::copy_from_slice(name)),
+            };
+            let xdata = Some(Dict::new().with(keys::XATTR_MDATA, Value::Uint(64)));
+            let lookup = Lookup { gfid, parent, flags: 0, name, xdata };
+            if let Ok(found) = self.inner.fop(&Context::internal(Pid::SELF_HEAL_DAEMON), lookup).await
+                && found.xdata.is_some_and(|xdata| xdata.contains(keys::XATTR_MDATA))
+                && part.is_newer(&found.stat, time)
+            {
+                return true;
+            }
+        }
+        false
     }
 
     /// Refuses what a client that is evicted or gone by now must not do.
@@ -241,9 +267,8 @@ pub(super) fn unnamed(client: ClientId) -> MountId {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
+    use mortar_types::Fd;
     use mortar_types::fop::{Read, Write};
-    use mortar_types::{Fd, Gfid};
 
     use super::*;
 

@@ -4,7 +4,7 @@
 //! must get the error of the informed copies, and a heal must undo what the other copies did. A heal follows the
 //! unaccused copies, so the copies that refused accuse those that made the change.
 
-use mortar_types::{ChildSet, Errno, SubvolMap};
+use mortar_types::{Belief, ChildSet, Errno, SubvolMap};
 
 use super::lookup::final_errno;
 use super::quorum::Quorum;
@@ -83,6 +83,7 @@ pub const fn is_refusal(errno: Errno) -> bool {
             | Errno::EISDIR
             | Errno::EINVAL
             | Errno::EPERM
+            | Belief::OVERTAKEN
     )
 }
 

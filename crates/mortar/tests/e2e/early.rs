@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
+use anyhow::{Result, ensure};
 use mortar_testkit::lab::{Host, Lab};
 use mortar_testkit::{needs, wait};
 
 use crate::cluster::{self, SPOOL, brick_path};
+use crate::script::Script;
+
+const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Works in a new folder for a while, so that the mount becomes its sole client and answers changes early.
 fn alone_in(kolab: &Host, folder: &str) {
@@ -64,4 +68,71 @@ fn changed_options_count_at_once_in_a_folder_that_a_mount_has_for_itself() {
     });
     assert!(is_told, "the bricks keep what they have, and nobody is told");
     kolab.ok(&format!("test -e {SPOOL}/d/new{number}")).unwrap();
+}
+
+/// Loses its server, changes files, and syncs them when the file in its third argument exists.
+const CHANGES_WHEN_CUT_OFF: &str = r#"
+import os, subprocess, sys, time
+folder, server, go_on = sys.argv[1:]
+os.chdir(folder)
+files = {}
+for name in [f"{kind}{n}" for kind in ["written", "own", "removed", "moved"] for n in range(6)]:
+    files[name] = os.open(name, os.O_RDWR | os.O_CREAT)
+    os.write(files[name], b"old")
+    os.fsync(files[name])
+os.rename("w1", "w2")
+os.unlink("w2")
+os.statvfs(".")
+subprocess.run(["ip", "route", "add", "blackhole", server], check=True)
+for n in range(6):
+    os.pwrite(files[f"written{n}"], b"AAA", 0)
+    os.pwrite(files[f"own{n}"], b"AAA", 0)
+    os.unlink(f"removed{n}")
+    os.rename(f"moved{n}", f"replaced{n}")
+print("answered", flush=True)
+while not os.path.exists(go_on):
+    time.sleep(0.05)
+subprocess.run(["ip", "route", "del", "blackhole", server], check=True)
+for n in range(6):
+    os.fsync(files[f"own{n}"])
+    try:
+        os.fsync(files[f"written{n}"])
+        sys.exit("fsync has vouched for a write that was refused")
+    except OSError:
+        pass
+os.statvfs(".")
+"#;
+
+fn late_changes_meet_restarted_bricks(bricks: &str) -> Result<()> {
+    let lab = cluster::lab(1)?;
+    let (gfs1, go_on) = (lab.host("gfs1"), lab.dir().join("go-on"));
+    let volume = |words: &str| gfs1.ok(&format!("gluster --mode=script volume {words}"));
+    volume(&format!("create imap0 {} force", bricks.replace('@', "gfs1:/srv/gfs/")))?;
+    volume("start imap0")?;
+    cluster::mount_at(&lab, "kolab", SPOOL)?;
+    alone_in(lab.host("kolab"), "d");
+    let args = format!("{SPOOL}/d {} {}", gfs1.address(), go_on.display());
+    let script = Script::start(&lab, "kolab", "cut-off", CHANGES_WHEN_CUT_OFF, &args)?;
+    ensure!(wait::until(PATIENCE, || script.output().contains("answered")), "{}", script.output());
+
+    let for_each = |step: &str| gfs1.ok(&format!("cd {SPOOL}/d && for n in $(seq 0 5); do {step} || exit; done"));
+    cluster::mount_at(&lab, "gfs1", SPOOL)?;
+    for_each("printf BBB | dd of=written$n conv=notrunc,fsync")?;
+    for_each("for name in removed replaced; do printf BBB > new && sync new && mv new $name$n; done && sync .")?;
+    volume("stop imap0")?;
+    volume("start imap0")?;
+    std::fs::write(&go_on, "")?;
+    script.finish(PATIENCE)?;
+    let found = for_each("cat written$n removed$n replaced$n own$n moved$n")?;
+    ensure!(found == "BBBBBBBBBAAAold".repeat(6), "{bricks}: {found}");
+    Ok(())
+}
+
+#[test]
+fn a_restart_does_not_let_late_changes_replace_another_hosts() {
+    if needs::met("a_restart_does_not_let_late_changes_replace_another_hosts", &needs::LAB) {
+        for bricks in ["replica 3 @a @b @c", "replica 2 @a @b @c @d"] {
+            cluster::must(late_changes_meet_restarted_bricks(bricks));
+        }
+    }
 }

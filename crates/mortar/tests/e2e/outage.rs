@@ -108,6 +108,54 @@ fn an_fsync_does_not_vouch_for_a_write_that_a_power_cut_of_all_servers_has_lost(
     }
 }
 
+/// Appends one line again and again, until the file in its second argument exists.
+const REPEATS_A_LINE: &str = r#"
+import os, sys, time
+log = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+count = 0
+while not os.path.exists(sys.argv[2]):
+    os.write(log, b"alive\n")
+    os.fsync(log)
+    count += 1
+    print(count, flush=True)
+    time.sleep(0.05)
+found = open(sys.argv[1]).read().count("alive")
+assert found == count, f"{found} of {count} lines"
+"#;
+
+/// Another host's lines make the offsets lag that the logger's kernel sends.
+fn a_logger_is_cut_off() -> Result<()> {
+    let lab = cluster::imap0()?;
+    let (client, log, stop) = (lab.host("kolab"), format!("{}/log", cluster::SPOOL), lab.dir().join("stop"));
+    cluster::mount_spool(&lab)?;
+    cluster::mount_at(&lab, "gfs1", cluster::SPOOL)?;
+    let script = Script::start(&lab, "kolab", "logger", REPEATS_A_LINE, &format!("{log} {}", stop.display()))?;
+    let writes = |lines: usize| {
+        let wanted = script.output().lines().count() + lines;
+        ensure!(wait::until(PATIENCE, || script.output().lines().count() >= wanted), "{}", script.output());
+        Ok(())
+    };
+    writes(1)?;
+    lab.host("gfs1").ok(&format!("seq 100 >> {log} && umount {}", cluster::SPOOL))?;
+    for _ in 0..2 {
+        // Long enough for the mount to be the sole client.
+        writes(100)?;
+        client.link(false)?;
+        std::thread::sleep(Duration::from_secs(3));
+        client.link(true)?;
+    }
+    writes(2)?;
+    std::fs::write(&stop, "")?;
+    script.finish(PATIENCE).map(drop)
+}
+
+#[test]
+fn an_append_in_an_outage_is_not_taken_for_the_equal_line_before_it() {
+    if needs::met("an_append_in_an_outage_is_not_taken_for_the_equal_line_before_it", &needs::LAB) {
+        cluster::must(a_logger_is_cut_off());
+    }
+}
+
 /// A mount waits for servers that are silent, and with `hard` also for those that are known to be down.
 fn applications_wait() -> Result<()> {
     let lab = cluster::imap0()?;

@@ -62,11 +62,18 @@ pub(super) struct Forecast {
     names: Names,
     /// When the bricks last accepted a write.
     written: Option<Instant>,
-    /// When the bricks last accepted a write, per file. Used for files that are not in `made`: each needs a write of
-    /// its own that was waited for, because its copies may be in split-brain.
-    writable: HashMap<Gfid, Instant>,
+    /// Files that are not in `made` and take writes. Each needs a write of its own that was waited for, because its
+    /// copies may be in split-brain.
+    writable: HashMap<Gfid, Writable>,
     /// Advances with every recall. A reply is not learned from if its request was sent in an earlier epoch.
     pub(super) epoch: Epoch,
+}
+
+struct Writable {
+    /// When the bricks last accepted a write.
+    since: Instant,
+    /// The file's size with the writes that were answered since.
+    size: u64,
 }
 
 /// The parameters of a CREATE or MKDIR that decide the attributes of the new inode.
@@ -361,7 +368,7 @@ impl Forecast {
             return None;
         }
         let is_own = self.made.contains(request.gfid);
-        let taken = if is_own { self.written } else { self.writable.get(&request.gfid).copied() };
+        let taken = if is_own { self.written } else { self.writable.get(&request.gfid).map(|file| file.since) };
         taken.filter(|at| now.saturating_duration_since(*at) < ALLOWED_FOR)?;
         self.own(request.gfid, InodeKind::File, now)?;
         let written = u32::try_from(request.data.len()).ok()?;
@@ -376,15 +383,24 @@ impl Forecast {
                 }
                 // Only the bricks know the block count of a file with holes.
                 _ => {
+                    let size = stat.size.max(end);
                     self.made.remove(gfid);
-                    self.take_writes(gfid, now);
+                    self.take_writes(gfid, size, now);
                 }
             }
+        } else if let Some(file) = self.writable.get_mut(&gfid) {
+            file.size = file.size.max(end);
         }
         self.made.renew(gfid, now);
         // The caller of a write does not use the attributes.
         let reply = WriteReply { written, pre: Iatt::default(), post: Iatt::default(), is_synced: false, xdata: None };
         Some(EarlyAnswer::changed(reply, gfid, Use::Writes))
+    }
+
+    /// Whether the file is known to have this size, once the answered writes are made.
+    pub(super) fn ends_at(&self, gfid: Gfid, offset: u64) -> bool {
+        let made = self.made.file(gfid).map(|stat| stat.size);
+        made.or_else(|| self.writable.get(&gfid).map(|file| file.size)) == Some(offset)
     }
 
     /// Whether this client made the file and the bricks are certain to let the caller write to it.
@@ -436,11 +452,11 @@ impl Forecast {
         }
     }
 
-    fn take_writes(&mut self, gfid: Gfid, now: Instant) {
+    fn take_writes(&mut self, gfid: Gfid, size: u64, now: Instant) {
         if self.writable.len() >= KNOWN_MAX {
             self.writable.clear();
         }
-        self.writable.insert(gfid, now);
+        self.writable.insert(gfid, Writable { since: now, size });
     }
 
     /// Forgets the inodes and names of a change whose result is not predicted here.
@@ -556,6 +572,12 @@ fn touched(directory: Gfid, time: Timespec, directories: i32) -> Iatt {
     Iatt { gfid: directory, mtime: time, ctime: time, nlink: directories.cast_unsigned(), ..Iatt::default() }
 }
 
+/// Whether a host with another clock has changed the file. After an outage, a brick would take an answered change of it
+/// for overtaken.
+fn is_ahead(stat: &Iatt) -> bool {
+    mortar_logic::overtaken::is_later(stat.ctime, utime::now())
+}
+
 fn leads(stat: &Iatt) -> NameTarget {
-    if stat.is_dir() { NameTarget::ToDirectory(stat.gfid) } else { NameTarget::To(stat.gfid) }
+    if stat.is_dir() || is_ahead(stat) { NameTarget::ToDirectory(stat.gfid) } else { NameTarget::To(stat.gfid) }
 }

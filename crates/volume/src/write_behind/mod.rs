@@ -193,7 +193,10 @@ impl Core {
             Request::Write(write) => (0, state.files.writes(write.fd), write.data.len()),
             _ => (0, None, 0),
         };
-        if writes == Some(Writes::Waited) {
+        // A repeated append is searched for from its offset on. That lags if other hosts have appended, and the search
+        // would then take an equal line for this one.
+        let lags = matches!(&request, Request::Write(write) if writes.is_some() && !state.known.ends_at(write.gfid, write.offset));
+        if writes == Some(Writes::Waited) || lags {
             return ControlFlow::Continue(request);
         }
         state.time = utime::after(state.time, utime::now());

@@ -71,7 +71,11 @@ impl Core {
         {
             return Ok(None);
         }
-        let overlaps = matches!(request, Request::Write(write) if self.state.lock().queue.overlaps(write));
+        // A brick would take a write that overtakes a much older one for another client's.
+        let comes_last = matches!(request, Request::Write(write) if {
+            let queue = &self.state.lock().queue;
+            queue.overlaps(write) || queue.is_late(Instant::now())
+        });
         let synced = match request {
             Request::Fsync(fsync) => self.state.lock().queue.sync_along(fsync, Instant::now()),
             Request::Write(write) => {
@@ -81,7 +85,7 @@ impl Core {
             _ => None,
         };
         let waited = match Wait::of(request) {
-            Wait::For(uses) if overlaps => self.wait(Wait::alone(uses)).await,
+            Wait::For(uses) if comes_last => self.wait(Wait::alone(uses)).await,
             Wait::All => self.wait_apart(request).await,
             wait => self.wait(wait).await,
         };

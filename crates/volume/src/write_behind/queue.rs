@@ -25,6 +25,7 @@ use super::synced_files::SyncedFiles;
 const CHANGES_MAX: usize = 1024;
 const BYTES_MAX: usize = 16 << 20;
 const AGE_MAX: Duration = Duration::from_millis(400);
+const _: () = assert!(AGE_MAX.as_millis() < mortar_logic::overtaken::OWN_WITHIN.as_millis());
 /// A change of this age is blocked by a disk or a lock. Unrelated requests then stop waiting for it.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// A request fails if a change that it waits for cannot reach the bricks for this long. It does not fail sooner because
@@ -110,10 +111,12 @@ impl Queue {
     }
 
     pub(super) fn has_room(&self, now: Instant) -> bool {
-        let oldest = self.answered.values().next();
-        self.answered.len() < CHANGES_MAX
-            && self.bytes < BYTES_MAX
-            && oldest.is_none_or(|since| now.saturating_duration_since(*since) < AGE_MAX)
+        self.answered.len() < CHANGES_MAX && self.bytes < BYTES_MAX && !self.is_late(now)
+    }
+
+    /// Whether the oldest change has been queued for `AGE_MAX` or longer.
+    pub(super) fn is_late(&self, now: Instant) -> bool {
+        self.answered.values().next().is_some_and(|since| now.saturating_duration_since(*since) >= AGE_MAX)
     }
 
     /// Whether the oldest change has been queued for `STALLED_AFTER` or longer.

@@ -7,7 +7,7 @@ use mortar_types::{Context, Dict, Errno, Gfid, Outcome, Remarks, Reply, Request,
 use tokio::time::Instant;
 
 use super::rights::Caller;
-use super::{CreationParameters, Forecast, leads};
+use super::{CreationParameters, Forecast, is_ahead, leads};
 use crate::write_behind::names::NameTarget;
 
 /// The parts of a request that are needed to learn from its reply.
@@ -136,9 +136,9 @@ impl Forecast {
                     self.names.learn(directory, &entry.entry.name, leads(&entry.stat), now);
                 }
             }
-            (Lesson::Written { gfid }, Ok(_)) => {
+            (Lesson::Written { gfid }, Ok(Reply::WriteReply(reply))) if !is_ahead(&reply.post) => {
                 self.written = Some(now);
-                self.take_writes(gfid, now);
+                self.take_writes(gfid, reply.post.size, now);
             }
             (Lesson::Written { .. }, Err(_)) => self.written = None,
             (Lesson::Mode, Ok(Reply::ChangeReply(reply))) if !reply.post.is_empty() => self.modes.learn(&reply.post),

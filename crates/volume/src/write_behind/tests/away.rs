@@ -73,8 +73,7 @@ async fn a_lost_connection_is_no_failure() {
 
 #[tokio::test]
 async fn an_append_is_there_once_whether_its_answer_or_itself_was_lost() {
-    // `end` is the size that the kernel saw: correct, too small (another host appended), or too large (power cut).
-    for (arrives, end) in [(true, 8), (false, 8), (true, 4), (false, 4), (false, 12)] {
+    for arrives in [true, false] {
         let setting = Setting::new();
         setting.warm_up().await;
         let request = Create { flags: O_RDWR | O_CREAT | O_APPEND, ..create(Gfid::ROOT, "a", 0o644) };
@@ -86,7 +85,7 @@ async fn an_append_is_there_once_whether_its_answer_or_itself_was_lost() {
             setting.behind.all_done().await;
         }
         let held_up = setting.hold_up().await;
-        let write = Write::new(gfid, fd, end, Bytes::from("three"));
+        let write = Write::new(gfid, fd, 8, Bytes::from("two "));
         setting.layer.fop(&ctx(), write).await.unwrap();
         if arrives {
             setting.slow.connection.cut_before_answer_to(FopKind::Write);
@@ -97,8 +96,49 @@ async fn an_append_is_there_once_whether_its_answer_or_itself_was_lost() {
         setting.loses_connection().await;
         setting.slow.connection.mend();
         tokio::time::timeout(PATIENCE, setting.behind.all_done()).await.unwrap();
-        assert_eq!(&setting.contents("a").await[..], b"one two three", "arrives: {arrives}, end: {end}");
+        assert_eq!(&setting.contents("a").await[..], b"one two two ", "arrives: {arrives}");
     }
+}
+
+#[tokio::test]
+async fn a_write_does_not_overtake_a_much_older_one() {
+    let setting = Setting::new();
+    setting.warm_up().await;
+    let file @ (gfid, fd) = setting.create("a").await.unwrap();
+    setting.behind.all_done().await;
+    *setting.slow.stalled.lock() = Some(gfid);
+    setting.write(file, b"one ").await.unwrap();
+    tokio::time::sleep(mortar_logic::overtaken::OWN_WITHIN).await;
+    // The first write stays stalled, and the second would pass.
+    *setting.slow.stalled.lock() = None;
+    let ctx = ctx();
+    let mut second = Box::pin(setting.layer.fop(&ctx, Write::new(gfid, fd, 4, "two")));
+    assert!(is_waiting(&mut second).await);
+    setting.slow.flows.notify_waiters();
+    second.await.unwrap();
+    assert_eq!(setting.contents("a").await, "one two");
+}
+
+/// The kernel's offset lags behind what other hosts have appended.
+#[tokio::test]
+async fn an_append_is_answered_early_only_at_the_known_end() {
+    let setting = Setting::new();
+    setting.warm_up().await;
+    let request = Create { flags: O_RDWR | O_CREAT | O_APPEND, ..create(Gfid::ROOT, "a", 0o644) };
+    let (ctx, layer) = (ctx(), &setting.layer);
+    let reply = layer.fop(&ctx, request).await.unwrap();
+    let append = |offset| Box::pin(layer.fop(&ctx, Write::new(reply.stat.gfid, reply.fd, offset, "line ")));
+    for (offset, is_at_end) in [(0, true), (0, false), (10, true), (15, true), (15, false)] {
+        setting.behind.all_done().await;
+        let (held_up, mut appending) = (setting.hold_up().await, append(offset));
+        assert_eq!(is_waiting(&mut appending).await, !is_at_end, "at {offset}");
+        drop(held_up);
+        if !is_at_end {
+            appending.await.unwrap();
+        }
+    }
+    setting.behind.all_done().await;
+    assert_eq!(setting.contents("a").await, "line ".repeat(5));
 }
 
 /// The brick refuses all changes until the client has answered the eviction.
