@@ -68,6 +68,10 @@ fn report() -> NodeReport {
     }
 }
 
+fn reporting(report: NodeReport) -> SeenMember {
+    SeenMember { report: Some(report), connected: true, clock_ahead_ms: Some(0), is_public: false }
+}
+
 impl Pool {
     fn of(count: u128) -> Self {
         let members = (1..=count).map(member);
@@ -90,8 +94,7 @@ impl Pool {
             volumes: BTreeMap::from([("imap0".to_owned(), volume)]),
             ..PoolConfig::default()
         };
-        let seen = || SeenMember { report: Some(report()), connected: true, clock_ahead_ms: Some(0), is_public: false };
-        let nodes = (1..=count).map(|number| (Uuid::from_u128(number), seen())).collect();
+        let nodes = (1..=count).map(|number| (Uuid::from_u128(number), reporting(report()))).collect();
         Self { state, nodes, local: Uuid::from_u128(1), has_quorum: true }
     }
 
@@ -113,9 +116,14 @@ impl Pool {
 
     /// Restricts `auth.allow` and gives two replicas a witness, so that the pool has no findings.
     pub(super) fn guarded(self) -> Self {
-        let pool = self.option("auth.allow", "10.0.0.*");
-        let is_pair = pool.state.members.len() == 2;
-        if is_pair { pool.option("cluster.quorum-type", "witness") } else { pool }
+        let mut pool = self.option("auth.allow", "10.0.0.*");
+        if pool.state.members.len() != 2 {
+            return pool;
+        }
+        let (third, report) = (member(3), NodeReport { bricks: Vec::new(), heals: Vec::new(), ..report() });
+        pool.nodes.insert(third.uuid, reporting(report));
+        pool.state.members.insert(third.uuid, third);
+        pool.option("cluster.quorum-type", "witness")
     }
 
     pub(super) fn option(mut self, key: &str, value: &str) -> Self {
@@ -211,8 +219,8 @@ impl Pool {
         self.state.volumes.insert(second.name.clone(), second);
         for report in self.nodes.values_mut().filter_map(|seen| seen.report.as_mut()) {
             let (volume, path) = ("imap1".to_owned(), "/srv/gfs/second".to_owned());
-            let second = BrickReport { volume, path, ..report.bricks[0].clone() };
-            report.bricks.push(second);
+            let second = report.bricks.first().map(|first| BrickReport { volume, path, ..first.clone() });
+            report.bricks.extend(second);
         }
         self
     }

@@ -163,9 +163,32 @@ fn a_new_brick_is_filled_although_the_only_brick_that_accused_it_leaves() {
         lab.host("gfs1").kill_all();
         cluster::start_daemon(lab.host("gfs1"))?;
         soon(lab.host("gfs1"), "test $(gluster volume status imap0 | grep -c '^Brick.* Y ') = 3")?;
-        volume(&lab, "remove-brick imap0 replica 2 @a force accept-loss")?;
+        let remove = "remove-brick imap0 replica 2 @a force accept-loss";
+        volume(&lab, "stop imap0")?;
+        refused(volume(&lab, remove), "still being filled")?;
+        volume(&lab, "start imap0")?;
+        volume(&lab, remove)?;
         volume(&lab, "heal imap0 enable")?;
         soon(lab.host("gfs1"), "grep text /srv/gfs/d/box/mail")
+    });
+}
+
+#[test]
+fn a_brick_that_starts_empty_is_filled_although_its_age_cannot_be_read() {
+    run("a_brick_that_starts_empty_is_filled_although_its_age_cannot_be_read", || {
+        let lab = started("replica 2 @a @b")?;
+        in_fresh_mount(&lab, "echo text > mail && sync mail .")?;
+        soon(lab.host("gfs1"), "test $(gluster volume heal imap0 info | grep -c 'entries: 0') = 2")?;
+        volume(&lab, "heal imap0 disable")?;
+        volume(&lab, "stop imap0")?;
+        // The state after a daemon has died between finding an old disk and accusing it.
+        let planted = "echo 'set back' > mortar-joins && rm mortar-age && mkdir mortar-age";
+        lab.host("gfs1").ok(&format!("cd /srv/gfs/b/.glusterfs && {planted}"))?;
+        volume(&lab, "start imap0")?;
+        soon(lab.host("gfs1"), "test -d /srv/gfs/b/.glusterfs/mortar/aside")?;
+        lab.host("gfs1").ok("getfattr -e hex -n trusted.afr.imap0-client-1 /srv/gfs/a | grep '=0x0*[1-9]'")?;
+        volume(&lab, "heal imap0 enable")?;
+        soon(lab.host("gfs1"), "grep text /srv/gfs/b/mail")
     });
 }
 
@@ -214,6 +237,29 @@ fn a_new_witness_knows_which_brick_is_behind() {
         ensure!(read.is_err(), "the brick that was behind is read: {read:?}");
         cluster::start_daemon(lab.host("gfs2"))?;
         soon(gfs1, "grep new /srv/gfs/a/mail")
+    });
+}
+
+#[test]
+fn setting_the_witness_again_fences_a_brick_that_the_first_attempt_has_missed() {
+    run("setting_the_witness_again_fences_a_brick_that_the_first_attempt_has_missed", || {
+        let lab = cluster::lab(3)?;
+        let gfs1 = lab.host("gfs1");
+        gfs1.ok("gluster peer probe gfs2 && gluster peer probe gfs3")?;
+        volume(&lab, "create imap0 replica 2 @a gfs2:/srv/gfs/a")?;
+        volume(&lab, "start imap0")?;
+        volume(&lab, "heal imap0 disable")?;
+        // The witness is set, and the second brick is accused but not fenced.
+        let accuse = "setfattr -n trusted.afr.imap0-client-1 -v 0x000000000000000000000001 .";
+        let list = "touch .glusterfs/indices/xattrop/00000000-0000-0000-0000-000000000001";
+        gfs1.ok(&format!("cd /srv/gfs/a && {accuse} && {list}"))?;
+        volume(&lab, "set imap0 cluster.quorum-type witness")?;
+        gfs1.kill_all();
+        soon(lab.host("gfs2"), "gluster peer status | grep Disconnected")?;
+        let changed =
+            lab.host("kolab").ok(&format!("mount -t glusterfs gfs2:/imap0 {SPOOL} && timeout 20 mkdir {SPOOL}/d"));
+        ensure!(changed.is_err(), "the brick that was behind is used alone");
+        Ok(())
     });
 }
 

@@ -274,9 +274,17 @@ async fn remove_commit(mortard: &Mortard, request: api::RemoveCommit) -> Result<
     let mut warnings = if force { departure.hand_on(mortard).await? } else { departure.check_emptied(node).await? };
     let shrunk = volume_after(&view.state, &command, &request.volume).filter(|it| it.layout != before.layout);
     // The leaving bricks may be the only ones whose marks say what a new brick lacks.
-    let is_started = before.state == VolumeState::Started;
-    let fillers = if shrunk.is_some() && is_started { departure.fillers(node).await } else { Vec::new() };
+    let (is_started, has_run) = (before.state == VolumeState::Started, before.state != VolumeState::Created);
+    let fillers = if shrunk.is_some() && has_run { departure.fillers(node).await } else { Vec::new() };
     if !fillers.is_empty() {
+        if !is_started {
+            let why = format!(
+                "A brick that stays is still being filled, and the leaving ones may be alone in knowing what it lacks. \
+                 Run 'volume start {} force', and repeat the command.",
+                request.volume
+            );
+            return Err(Error::new(ErrorKind::Conflict, why));
+        }
         accuse(node, before, &accusers_in(before, &fillers), false, Marking::Anew).await?;
     }
     hooks::around(node, Operation::RemoveBrick, &request.volume, &[], node.write(command)).await?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::Router;
 use mortar_api::volume as api;
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::{Applied, Command, PoolConfig, Volume, VolumeState, apply, check};
+use mortar_logic::pool::{Applied, Brick, Command, PoolConfig, Volume, VolumeState, apply, check};
 use mortar_logic::pool::{fence, groups, options, served};
 use mortar_logic::values::is_on;
 
@@ -63,7 +63,8 @@ async fn set(node: &Node, request: api::Set) -> Result<api::Changed, Error> {
         answer.warnings.extend(judged.refused.iter().map(|why| format!("Left out of group {group}: {why}")));
     }
     answer.warnings.extend(judged.notes);
-    if !view.state.volumes.get(&volume).is_some_and(fence::is_used) {
+    // Also if the witness was set before: that command may have failed between its entries of the log.
+    if judged.taken.iter().any(|(_, value)| value == fence::WITNESS) {
         answer.warnings.extend(fence_those_behind(node, &volume).await);
     }
     Ok(answer)
@@ -74,7 +75,8 @@ pub(super) async fn fence_those_behind(node: &Node, name: &str) -> Vec<String> {
     let view = node.view();
     let Some(volume) = view.state.volumes.get(name).filter(|volume| fence::is_used(volume)) else { return Vec::new() };
     let mut warnings = Vec::new();
-    for pair in volume.sets() {
+    let is_fenced = |brick: &Brick| fence::fenced(&view.state, volume).any(|fenced| fenced == brick.brick_id);
+    for pair in volume.sets().filter(|pair| !pair.iter().any(is_fenced)) {
         let why = match &may_be_behind(node, volume, &pair.iter().collect::<Vec<_>>()).await[..] {
             [] => continue,
             [brick] => match node.write(Command::Fence { volume: name.to_owned(), brick: brick.clone() }).await {

@@ -323,8 +323,12 @@ async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
         Ok(record) => record,
         Err(Unfit::OfBrick(other)) => return Err(Refused::Never(strange_contents(own, &other))),
         Err(Unfit::Unusable(reason)) => {
-            tracing::warn!(brick = own.id(), reason, "the brick's age is not known; it starts anyway");
-            return Ok(());
+            tracing::warn!(brick = own.id(), reason, "the brick's age is not known");
+            if joining.is_none() {
+                return Ok(());
+            }
+            // It starts empty, so it must be accused whatever its age.
+            Record::new(own.volume.id, own.id())
         }
     };
     if own.others().next().is_none() {
