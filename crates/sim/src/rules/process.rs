@@ -198,17 +198,18 @@ impl RuleProcess {
         }
     }
 
-    pub(super) async fn read(&self, (gfid, fd): OpenFd) -> Result<Bytes, Errno> {
-        // A replaced file is gone with the bricks that had it open, or a minute after they have lost a host that stands
-        // still ("Removed files that are still open").
+    pub(super) async fn read(&self, file: OpenFd) -> Result<Bytes, Errno> {
+        self.read_but(file, self.lost_with_bricks()).await
+    }
+
+    /// A replaced file is gone with the bricks that had it open, or a minute after they have lost a host that stands
+    /// still ("Removed files that are still open").
+    fn lost_with_bricks(&self) -> &'static [Errno] {
         let faults = self.all.setup.faults;
-        let but: &[Errno] = if self.all.stage.has_shrunk.load(Ordering::Relaxed) {
-            &[Errno::ENOENT, Errno::ESTALE]
-        } else if faults.may_lose_copies() || faults.pause {
-            &[Errno::ENOENT]
-        } else {
-            &[]
-        };
+        if faults.may_lose_copies() || faults.pause { &[Errno::ENOENT] } else { &[] }
+    }
+
+    async fn read_but(&self, (gfid, fd): OpenFd, but: &[Errno]) -> Result<Bytes, Errno> {
         match self.call(Read { gfid, fd, offset: 0, size: READ_BYTES, flags: 0, xdata: None }, but).await? {
             Reply::ReadReply(reply) => Ok(reply.data),
             _ => Err(Errno::EPROTO),
@@ -217,7 +218,16 @@ impl RuleProcess {
 
     pub(super) async fn read_file(&mut self, name: &'static str) -> Result<(Gfid, Bytes), Errno> {
         let file = self.open(name, 0).await?;
-        let data = self.read(file).await;
+        let gone = [Errno::ENOENT, Errno::ESTALE];
+        let data = self.read_but(file, &gone).await;
+        if let Some(errno) = data.as_ref().err().filter(|it| gone.contains(it) && !self.lost_with_bricks().contains(it))
+        {
+            // A replaced file also goes with a replica set that leaves the volume.
+            let has_shrunk = self.all.stage.has_shrunk.load(Ordering::Relaxed);
+            if !has_shrunk || self.look_up(Gfid::ROOT, name.into(), &[]).await == Ok(file.0) {
+                self.breaks(format!("error: {} READ of {name} fails with {errno}", self.name()));
+            }
+        }
         self.close(file).await;
         Ok((file.0, data?))
     }
