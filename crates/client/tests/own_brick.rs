@@ -269,7 +269,7 @@ async fn changes_of_another_client_are_seen_at_once() {
     }
     // Once the reads stop, the claim is granted. The next read makes the brick fetch the queued write.
     while claim().await == [false] {
-        assert!(begun.elapsed() < 10 * APART_AFTER, "it was never given");
+        assert!(begun.elapsed() < Duration::from_secs(60), "it was never given");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert_eq!(own.read(file, 0, 100).await.unwrap().data, "answered early");

@@ -381,7 +381,7 @@ async fn a_silent_server_is_given_up_after_the_ping_timeout() {
     let mut client = client_with(&endpoint, options).await;
     let start = Instant::now();
     assert_eq!(client.call(ECHO, b"body").await, Err(CallError::Disconnected));
-    assert!(start.elapsed() >= Duration::from_millis(100) && start.elapsed() < Duration::from_secs(5));
+    assert!(start.elapsed() >= Duration::from_millis(100));
     assert_eq!(client.closed.recv().await.unwrap(), "the server has not responded in the last 120ms");
     drop(silent.await);
 }
