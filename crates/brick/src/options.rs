@@ -1,7 +1,6 @@
 //! From a brick volfile to the options of each layer. Option names are GlusterFS's, so that a volfile of either daemon
 //! can be served; options without a meaning here are ignored, as GlusterFS ignores unknown ones.
 
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -286,11 +285,6 @@ impl<'a> Layer<'a> {
         }
         byte_size(value).map(Reserve::from_option).map(Some).ok_or_else(invalid)
     }
-}
-
-/// The address in `--listen`.
-pub fn parse_listen(text: &str) -> Option<IpAddr> {
-    text.trim_start_matches('[').trim_end_matches(']').parse().ok()
 }
 
 #[cfg(test)]

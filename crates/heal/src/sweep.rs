@@ -33,13 +33,6 @@ pub struct Summary {
     pub left: Vec<(Gfid, Error)>,
 }
 
-impl Summary {
-    /// Whether another sweep soon may do better without an admin.
-    pub fn is_worth_retrying(&self) -> bool {
-        self.left.iter().any(|(_, error)| error.is_passing())
-    }
-}
-
 /// Heals what the indexes of `children` (the bricks of this node) name; repeats while that makes something else
 /// possible, since an inode can heal only after the directory that names it.
 pub async fn index_sweep(set: &dyn Healable, children: ChildSet, progress: &Progress) -> Result<Summary, Error> {

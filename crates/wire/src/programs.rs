@@ -76,8 +76,3 @@ pub mod callback {
     /// Mortar's own, for clients that understand evictions (`mortar_types::keys::EVICTIONS`).
     pub const SILENT: u32 = 0x6d70;
 }
-
-/// Whether a procedure number of [`FOP`] exists (an unknown one is answered with PROC_UNAVAIL).
-pub const fn is_fop(procedure: u32) -> bool {
-    mortar_types::FopKind::from_number(procedure).is_some()
-}

@@ -81,11 +81,6 @@ impl OptionDefinition {
         self.flags.split('|').any(|flag| flag == "NEVER_RESET")
     }
 
-    /// Whether clients read the option, so that they fetch the volfile again when it changes.
-    pub fn is_for_clients(&self) -> bool {
-        self.flags.split('|').any(|flag| flag == "CLIENT_OPT")
-    }
-
     /// The value of `volume get` when it is not set, and whether that is marked as a default. `None`: not shown.
     pub fn shown(&self) -> Option<(&'static str, bool)> {
         match self.shown.strip_suffix(" (DEFAULT)") {

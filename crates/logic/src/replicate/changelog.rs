@@ -144,9 +144,6 @@ impl Counters {
     }
 }
 
-/// Counters of one inode by the brick that reported them; `None` where a brick did not answer.
-pub type CountersByChild = SubvolMap<Option<Counters>>;
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
