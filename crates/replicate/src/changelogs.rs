@@ -5,7 +5,8 @@ use std::sync::Arc;
 use mortar_logic::replicate::changelog::{Changelog, Counters, Keys, Slot};
 use mortar_logic::replicate::informed::PresenceReport;
 use mortar_logic::replicate::lookup::final_errno;
-use mortar_logic::replicate::readable::most_marked;
+use mortar_logic::replicate::quorum::Quorum;
+use mortar_logic::replicate::readable::{self, most_marked};
 use mortar_logic::replicate::verdict;
 use mortar_set::all_children::Replies;
 use mortar_set::children::Children;
@@ -116,7 +117,7 @@ impl Changelogs {
         });
         let mut errnos = replies.iter().filter_map(|(_, reply)| reply.as_ref()?.as_ref().err()).peekable();
         let errno = errnos.peek().is_some().then(|| final_errno(errnos.map(|failure| failure.errno)));
-        Marked { done, gone, counters, errno }
+        Marked { done, gone, counters, errno, arbiters: self.children.arbiters, quorum: self.children.quorum }
     }
 
     /// Fails unless the accusations are recorded on a quorum. This must hold before a change is acknowledged, because
@@ -154,15 +155,16 @@ pub(crate) struct Marked {
     counters: SubvolMap<Option<Counters>>,
     /// The most significant errno of the copies that did not get the mark.
     pub(crate) errno: Option<Errno>,
+    arbiters: Option<ChildSet>,
+    quorum: Quorum,
 }
 
 impl Marked {
     /// The copies that have the mark and are not accused of having missed a change of this kind. When the mark was raised under
     /// the lock and before the change, this holds for as long as the lock does.
     pub(crate) fn informed(&self, slot: Slot) -> ChildSet {
-        let is_accused =
-            |id| self.counters.iter().any(|(_, said)| said.as_ref().is_some_and(|said| said.accuses(id, slot)));
-        self.done.filter(|id| !is_accused(id))
+        let said = SubvolMap::from_fn(self.counters.len(), |id| self.counters[id].as_ref());
+        readable::unaccused(&said, slot, self.arbiters, self.quorum)
     }
 
     /// Each copy's report on the inode: its counters, absent, or no reply.

@@ -3,6 +3,7 @@
 use mortar_types::{ChildSet, FileType, SubvolMap, Timespec};
 
 use super::changelog::{Changelog, Counters, Slot};
+use super::quorum::Quorum;
 
 /// What one child said of the inode.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -44,22 +45,35 @@ pub const fn content_slot(kind: FileType) -> Slot {
     if matches!(kind, FileType::Directory) { Slot::Entry } else { Slot::Data }
 }
 
-/// From the replies of a lookup by gfid; `None` where a child failed or was not asked. `arbiter` children hold no data.
-pub fn interpret(reports: &SubvolMap<Option<InodeReport>>, arbiter: Option<ChildSet>) -> Readable {
-    let answered = reports.select(|_, report| report.is_some());
-    let latest = latest(reports);
-    let mut readable = Readable { data: answered, metadata: answered, informed: answered, latest };
-    for (_, report) in reports.iter() {
-        let Some(report) = report else { continue };
-        for child in reports.ids() {
-            if report.counters.accuses(child, content_slot(report.kind)) {
-                readable.data.remove(child);
-            }
-            if report.counters.accuses(child, Slot::Metadata) {
-                readable.metadata.remove(child);
-            }
-        }
+/// The copies that have answered and have missed no acknowledged change of this kind.
+///
+/// A client that is cut off in the middle of an accusation leaves it on fewer copies than a quorum, and others may then
+/// accuse those. If that leaves no copy with contents, only a quorum's accusations count, as in the heal
+/// ([`crate::heal::find_direction`]). A copy that has not answered may be one more accuser.
+pub fn unaccused(
+    said: &SubvolMap<Option<&Counters>>,
+    slot: Slot,
+    arbiter: Option<ChildSet>,
+    quorum: Quorum,
+) -> ChildSet {
+    let answered = said.select(|_, counters| counters.is_some());
+    let accusers = |child| said.select(|_, counters| counters.is_some_and(|counters| counters.accuses(child, slot)));
+    let clean = answered.filter(|child| accusers(child).is_empty());
+    let has_contents = !clean.minus(arbiter.unwrap_or(ChildSet::NONE)).is_empty();
+    if has_contents || slot == Slot::Entry || said.len() < 3 || !quorum.is_configured() {
+        return clean;
     }
+    let silent = ChildSet::all(said.len()).minus(answered);
+    clean.or(answered.filter(|child| !quorum.is_met(accusers(child).or(silent), said.len())))
+}
+
+/// From the replies of a lookup by gfid; `None` where a child failed or was not asked. `arbiter` children hold no data.
+pub fn interpret(reports: &SubvolMap<Option<InodeReport>>, arbiter: Option<ChildSet>, quorum: Quorum) -> Readable {
+    let said = SubvolMap::from_fn(reports.len(), |child| reports[child].as_ref().map(|report| &report.counters));
+    let kind = reports.iter().find_map(|(_, report)| Some(report.as_ref()?.kind)).unwrap_or(FileType::Regular);
+    let [data, metadata] = [content_slot(kind), Slot::Metadata].map(|slot| unaccused(&said, slot, arbiter, quorum));
+    let latest = latest(reports);
+    let mut readable = Readable { data, metadata, informed: data, latest };
     let is_directory = |report: &InodeReport| content_slot(report.kind) == Slot::Entry;
     readable.informed = if reports.iter().any(|(_, report)| report.as_ref().is_some_and(is_directory)) {
         most_marked(&reports.map(|_, report| report.as_ref().map(|report| report.counters.dirty)), readable.data)
@@ -153,6 +167,10 @@ pub fn needs_heal(reports: &SubvolMap<Option<InodeReport>>) -> bool {
 mod tests {
     use super::*;
     use mortar_types::SubvolId;
+
+    fn interpret(reports: &SubvolMap<Option<InodeReport>>, arbiter: Option<ChildSet>) -> Readable {
+        super::interpret(reports, arbiter, Quorum::None)
+    }
 
     fn report(size: u64, accused: &[(usize, Slot)]) -> Option<InodeReport> {
         let mut counters = Counters::clean(2);

@@ -237,7 +237,7 @@ impl Copies {
             generation,
             learnt: Instant::now(),
             kind,
-            readable: readable::interpret(&reports, self.children.arbiters),
+            readable: readable::interpret(&reports, self.children.arbiters, self.children.quorum),
         }
     }
 

@@ -171,6 +171,26 @@ async fn a_client_that_is_left_with_one_of_three_copies_accuses_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_accusation_that_no_quorum_has_recorded_does_not_stop_the_last_good_copy() {
+    for is_arbiter_up in [true, false] {
+        let volume = Volume::new(3);
+        let client = || volume.client_with(|options| options.arbiter_count = 1);
+        let (first, one) = (client(), Bytes::from_static(&[0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0]));
+        let file = first.file("a").await;
+        first.write(file, 0, "one").await.unwrap();
+        first.layer.quiesce().await;
+        for (accuser, accused) in [(0, 1), (1, 0), (2, 0)] {
+            volume.bricks[accuser].plant_xattr(file.0, PENDING[accused], one.clone());
+        }
+        // While it is away, the arbiter may be the second accuser.
+        volume.bricks[2].set_up(is_arbiter_up);
+        let (client, file) = (client(), (file.0, Fd::ANONYMOUS));
+        assert_eq!(client.write(file, 0, "two").await.is_ok(), is_arbiter_up);
+        assert_eq!(client.read(file).await.ok(), is_arbiter_up.then(|| "two".to_owned()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failed_fsync_accuses_its_child() {
     let volume = Volume::new(2);
     let client = volume.client();
