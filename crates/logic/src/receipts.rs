@@ -55,6 +55,8 @@ const HAS_EQUAL: u8 = 2;
 const MAY_HAVE_FORGOTTEN: u8 = 4;
 /// Stands for a copy that has not answered. It may have the only receipt of a change that a heal has spread since.
 pub const NO_ANSWER: u8 = 8 | MAY_HAVE_FORGOTTEN;
+/// An equal change was made after this one was first sent.
+const HAS_RIVAL: u8 = 16;
 
 /// The receipts of the changes that a brick has made. Times count from its start.
 #[derive(Default)]
@@ -75,10 +77,14 @@ impl Receipts {
 
     /// What the brick knows of a change that was first sent `age` ago.
     pub fn answer(&self, asked: Receipt, age: Duration, now: Duration) -> u8 {
-        let is_equal = |kept: &Receipt| kept.effect == asked.effect;
-        let bit = |kept: &Receipt| if *kept == asked { HAS_OWN } else { HAS_EQUAL * u8::from(is_equal(kept)) };
+        let bits = |(kept, at): &(Receipt, Duration)| match (*kept == asked, kept.effect == asked.effect) {
+            (true, _) => HAS_OWN,
+            (false, true) if now.saturating_sub(*at) <= age => HAS_EQUAL | HAS_RIVAL,
+            (false, true) => HAS_EQUAL,
+            (false, false) => 0,
+        };
         let gap = MAY_HAVE_FORGOTTEN * u8::from(now.saturating_sub(self.complete_since) < age);
-        self.kept.iter().fold(gap, |bits, (kept, _)| bits | bit(kept))
+        self.kept.iter().fold(gap, |all, kept| all | bits(kept))
     }
 }
 
@@ -95,6 +101,11 @@ impl Cause {
     /// Judges the [`Receipts::answer`] of each brick.
     pub fn of(answers: &[u8]) -> Self {
         let any = |bit| answers.iter().any(|answer| answer & bit != 0);
+        let count = |bits| answers.iter().filter(|answer| *answer & (HAS_OWN | HAS_RIVAL) == bits).count();
+        // If most copies have made only a rival, the heal may have taken this change back on the others.
+        if any(HAS_OWN) && count(HAS_RIVAL) >= count(HAS_OWN) + count(HAS_OWN | HAS_RIVAL) {
+            return Self::Unknown;
+        }
         match (any(HAS_EQUAL) && !any(HAS_OWN), any(MAY_HAVE_FORGOTTEN)) {
             (false, _) => Self::ThisChange,
             (true, false) => Self::EqualChange,
@@ -106,6 +117,22 @@ impl Cause {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_change_that_only_a_minority_has_made_is_in_doubt_beside_a_rival() {
+        let (own, at) = (Receipt { mount: 1, number: 1, effect: 7 }, Duration::from_secs);
+        let (earlier, rival) = ((Receipt { number: 0, ..own }, at(1)), (Receipt { mount: 2, ..own }, at(8)));
+        let answer = |made: &[(Receipt, Duration)]| {
+            let mut receipts = Receipts::default();
+            made.iter().for_each(|(receipt, at)| receipts.keep(*receipt, *at));
+            receipts.answer(own, at(5), at(10))
+        };
+        let [made, missed] = [answer(&[earlier, (own, at(6))]), answer(&[earlier])];
+        let [both, other] = [answer(&[(own, at(6)), rival]), answer(&[rival])];
+        assert_eq!(Cause::of(&[made, missed, missed]), Cause::ThisChange, "a heal has spread it");
+        assert_eq!(Cause::of(&[made, both, other]), Cause::ThisChange);
+        assert_eq!([[made, other, other], [both, other, other]].map(|all| Cause::of(&all)), [Cause::Unknown; 2]);
+    }
 
     #[test]
     fn a_change_is_denied_only_by_a_brick_that_would_remember_it() {
