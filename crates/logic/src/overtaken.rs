@@ -29,14 +29,14 @@ pub enum ChangedPart<'a> {
 }
 
 impl ChangedPart<'_> {
-    /// Whether the times show that another client has changed this part of `file` after a change that was answered at
-    /// `time`. For a name, `file` is what it leads to. A directory's times also move with its names, so they tell nothing.
-    pub fn is_newer(self, file: &Iatt, time: Timespec) -> bool {
-        !file.is_dir()
-            && is_later(file.ctime, time)
+    /// Whether the times show that another client has changed this part of `inode` after a change that was answered at
+    /// `time`. For a name, `inode` is what it leads to. A directory's times move with its names too, so they tell
+    /// nothing of its attributes.
+    pub fn is_newer(self, inode: &Iatt, time: Timespec) -> bool {
+        is_later(inode.ctime, time)
             && match self {
-                Self::Contents(_) => is_later(file.mtime, time),
-                Self::Attributes(_) => file.mtime != file.ctime,
+                Self::Contents(_) => is_later(inode.mtime, time),
+                Self::Attributes(_) => !inode.is_dir() && inode.mtime != inode.ctime,
                 Self::Name(..) => true,
             }
     }
@@ -158,7 +158,7 @@ mod tests {
         assert_eq!(newer(0o100_644, 9000, 1000), [false; 3], "utimes(2) has set a future time");
         assert_eq!(newer(0o100_644, 2301, 2301), [true, false, true], "written");
         assert_eq!(newer(0o100_644, 1000, 2301), [false, true, true], "renamed, or given another mode");
-        assert_eq!(newer(0o040_755, 2301, 2302), [false; 3]);
+        assert_eq!(newer(0o040_755, 2301, 2302)[1..], [false, true], "a directory");
     }
 
     proptest! {

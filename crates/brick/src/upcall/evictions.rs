@@ -188,7 +188,9 @@ impl PromiseLayer {
         let mut parts: Vec<ChangedPart<'_>> = effects.changes.iter().filter_map(part).collect();
         // Removing or replacing a file also destroys what other clients have written to it.
         parts.extend(victim.map(ChangedPart::Contents));
-        if self.evictions.is_overtaken(&touch, &parts, since) || self.has_newer(ctx, &parts).await {
+        // A MKDIR replaces nothing, and others may already use the directory that its first attempt has made.
+        let may_replace = request.kind() != FopKind::Mkdir;
+        if self.evictions.is_overtaken(&touch, &parts, since) || may_replace && self.has_newer(ctx, &parts).await {
             let (fop, client) = (request.kind().label(), ctx.client.0);
             tracing::warn!(
                 client,

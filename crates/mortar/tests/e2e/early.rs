@@ -80,6 +80,10 @@ for name in [f"{kind}{n}" for kind in ["written", "own", "removed", "moved"] for
     files[name] = os.open(name, os.O_RDWR | os.O_CREAT)
     os.write(files[name], b"old")
     os.fsync(files[name])
+for name in ["anew", "filled", "first"]:
+    os.mkdir(name)
+os.rmdir("first")
+filled = os.open("filled", os.O_RDONLY)
 os.rename("w1", "w2")
 os.unlink("w2")
 os.statvfs(".")
@@ -89,6 +93,8 @@ for n in range(6):
     os.pwrite(files[f"own{n}"], b"AAA", 0)
     os.unlink(f"removed{n}")
     os.rename(f"moved{n}", f"replaced{n}")
+os.rmdir("anew")
+os.rmdir("filled")
 print("answered", flush=True)
 while not os.path.exists(go_on):
     time.sleep(0.05)
@@ -101,6 +107,7 @@ for n in range(6):
     except OSError:
         pass
 os.statvfs(".")
+assert os.listdir("filled") == ["new"], "a directory whose removal was refused stays dead"
 "#;
 
 fn late_changes_meet_restarted_bricks(bricks: &str) -> Result<()> {
@@ -119,11 +126,12 @@ fn late_changes_meet_restarted_bricks(bricks: &str) -> Result<()> {
     cluster::mount_at(&lab, "gfs1", SPOOL)?;
     for_each("printf BBB | dd of=written$n conv=notrunc,fsync")?;
     for_each("for name in removed replaced; do printf BBB > new && sync new && mv new $name$n; done && sync .")?;
+    gfs1.ok(&format!("cd {SPOOL}/d && rmdir anew && mkdir anew && touch filled/new && sync . filled"))?;
     volume("stop imap0")?;
     volume("start imap0")?;
     std::fs::write(&go_on, "")?;
     script.finish(PATIENCE)?;
-    let found = for_each("cat written$n removed$n replaced$n own$n moved$n")?;
+    let found = for_each("test -d anew && cat written$n removed$n replaced$n own$n moved$n")?;
     ensure!(found == "BBBBBBBBBAAAold".repeat(6), "{bricks}: {found}");
     Ok(())
 }

@@ -116,6 +116,7 @@ impl NameOperations<'_> {
         let removed = self.call.ask(Rmdir { parent, flags: 0, name, xdata: None }).await;
         self.directories.forget_resting();
         let reply = removed?;
+        self.call.ctx.subject.inspect(|gfid| self.parent.known.nodes.directory_removed(*gfid));
         self.learn(parent, &reply.post, reply.xdata.as_ref());
         Ok(Response::empty())
     }

@@ -79,8 +79,7 @@ impl Inodes {
         let node = self.nodes.looked_up(stat.gfid, stat.mode, place, now + entries);
         let mut stat = *stat;
         let is_true = self.nodes.tell_along(node, &mut stat, asked);
-        // The kernel creates the root inode itself, with generation 0.
-        let generation = if node == NodeId::ROOT { 0 } else { stat.gfid.generation().into() };
+        let generation = if stat.is_dir() { self.nodes.generation(node) } else { stat.gfid.generation() }.into();
         let attributes = if is_true { valid.attributes } else { Duration::ZERO };
         Ok(Entry {
             node: node.0,

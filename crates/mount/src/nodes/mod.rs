@@ -76,6 +76,8 @@ struct Node {
     opened_for: Option<(u32, u32)>,
     /// How often the volume said that the directory had changed.
     recalls: u32,
+    /// For a directory: how often this mount has answered its removal.
+    removals: u32,
     /// For a directory: when another client last changed names in it.
     shared: Option<Instant>,
     /// Handles of open files on this node, for operations that come without one after the last name is gone.
@@ -99,6 +101,7 @@ impl Node {
             listing: KernelListing::default(),
             opened_for: None,
             recalls: 0,
+            removals: 0,
             shared: None,
             open: Vec::new(),
             cached: None,
@@ -176,6 +179,22 @@ impl NodeTable {
 
     pub fn is_directory(&self, id: NodeId) -> bool {
         is_directory(self.mode(id))
+    }
+
+    /// Records that the kernel takes a directory for removed, for as long as it keeps the inode.
+    pub fn directory_removed(&self, gfid: Gfid) {
+        let mut table = self.table.lock();
+        if let Some(node) = table.find(gfid).and_then(|id| table.node(id)) {
+            node.removals = node.removals.wrapping_add(1);
+        }
+    }
+
+    /// The node's generation. If a removal that was answered early fails, a new one makes the kernel drop its dead inode.
+    pub fn generation(&self, id: NodeId) -> u32 {
+        // The kernel creates the root inode itself, with generation 0.
+        let mut table = self.table.lock();
+        let node = table.node(id).filter(|_| id != NodeId::ROOT);
+        node.map_or(0, |node| node.gfid.generation().wrapping_add(node.removals))
     }
 
     /// Records that a thread gets ESTALE for a directory that the volume no longer knows. Returns true if it already got
