@@ -355,6 +355,8 @@ mod tests {
         let mount: Arc<dyn Fops> = Patience::new(Arc::clone(&locks) as Arc<dyn Fops>, locks, |_, _| true);
         let fd = mount.fop(&ctx, create("a", FILE)).await.unwrap().fd;
         mount.fop(&ctx, line(fd, 0)).await.unwrap();
+        // On the paused clock, the first line would otherwise be as new as the second, and count as its rival.
+        tokio::time::sleep(Duration::from_millis(1)).await;
         for (at, brick) in bricks.iter().enumerate() {
             brick.set_plan(move |_| if at == maker { Fault::DieAfter } else { Fault::Die });
         }
