@@ -24,20 +24,25 @@ const NOTED_MAX: usize = 131_072;
 pub enum ChangedPart<'a> {
     Contents(Gfid),
     Attributes(Gfid),
+    /// Which names an inode has. No late change replaces that, but it explains a newer ctime.
+    Links(Gfid),
     /// Where a name in a directory leads.
     Name(Gfid, &'a [u8]),
 }
 
 impl ChangedPart<'_> {
-    /// Whether the times show that another client has changed this part of `inode` after a change that was answered at
+    /// Whether the times allow that another client has changed this part of `inode` after a change that was answered at
     /// `time`. For a name, `inode` is what it leads to. A directory's times move with its names too, so they tell
     /// nothing of its attributes.
-    pub fn is_newer(self, inode: &Iatt, time: Timespec) -> bool {
+    ///
+    /// Only the ctime is reliable: `cp -p` writes and sets the mtime back, and a write hides a chmod before it. So a
+    /// newer ctime counts against every part, unless it `is_explained` by a change that the brick remembers.
+    pub fn is_newer(self, inode: &Iatt, time: Timespec, is_explained: bool) -> bool {
         is_later(inode.ctime, time)
             && match self {
-                Self::Contents(_) => is_later(inode.mtime, time),
-                Self::Attributes(_) => !inode.is_dir() && inode.mtime != inode.ctime,
-                Self::Name(..) => true,
+                Self::Contents(_) => !is_explained || is_later(inode.mtime, time),
+                Self::Attributes(_) => !inode.is_dir() && (!is_explained || inode.mtime != inode.ctime),
+                Self::Links(_) | Self::Name(..) => true,
             }
     }
 }
@@ -120,6 +125,12 @@ impl Overtaken {
             None => self.forgotten > since,
         }
     }
+
+    /// Whether a client other than `by` may have changed any part of an inode after the first `since` changes.
+    pub fn is_touched(&self, gfid: Gfid, by: u64, since: u64) -> bool {
+        let parts = [ChangedPart::Contents(gfid), ChangedPart::Attributes(gfid), ChangedPart::Links(gfid)];
+        parts.into_iter().any(|part| self.is_overtaken(part, by, since))
+    }
 }
 
 #[cfg(test)]
@@ -141,6 +152,7 @@ mod tests {
         changes.note(ChangedPart::Attributes(Gfid([7; 16])), 2);
         changes.note(ChangedPart::Name(Gfid([7; 16]), b"a"), 2);
         assert!(!changes.is_overtaken(FILE, 1, since), "something else of the file");
+        assert!(changes.is_touched(Gfid([7; 16]), 1, since) && !changes.is_touched(Gfid::ROOT, 1, since));
         changes.note(FILE, 2);
         changes.note(FILE, 1);
         assert!(changes.is_overtaken(FILE, 1, since), "another one came in between");
@@ -149,16 +161,19 @@ mod tests {
     #[test]
     fn times_show_a_later_change_of_the_same_part() {
         let (gfid, at) = (Gfid([7; 16]), |ms: u32| Timespec::new(i64::from(ms / 1000), ms % 1000 * 1_000_000));
-        let newer = |mode, mtime, ctime| {
+        let parts = |mode, mtime, ctime, is_explained| {
             let file = Iatt { mode, mtime: at(mtime), ctime: at(ctime), ..Iatt::default() };
             [FILE, ChangedPart::Attributes(gfid), ChangedPart::Name(gfid, b"a")]
-                .map(|part| part.is_newer(&file, at(1800)))
+                .map(|part| part.is_newer(&file, at(1800), is_explained))
         };
-        assert_eq!(newer(0o100_644, 2300, 2300), [false; 3], "the mount's own next write");
-        assert_eq!(newer(0o100_644, 9000, 1000), [false; 3], "utimes(2) has set a future time");
-        assert_eq!(newer(0o100_644, 2301, 2301), [true, false, true], "written");
-        assert_eq!(newer(0o100_644, 1000, 2301), [false, true, true], "renamed, or given another mode");
-        assert_eq!(newer(0o040_755, 2301, 2302)[1..], [false, true], "a directory");
+        let (file, directory) = (0o100_644, 0o040_755);
+        assert_eq!(parts(file, 2300, 2300, false), [false; 3], "the mount's own next write");
+        assert_eq!(parts(file, 9000, 1000, false), [false; 3], "utimes(2) has set a future time");
+        assert_eq!(parts(file, 2301, 2301, true), [true, false, true], "written");
+        assert_eq!(parts(file, 1000, 2301, true), [false, true, true], "renamed, or given another mode");
+        assert_eq!(parts(file, 1000, 2301, false), [true; 3], "perhaps written, with the time set back");
+        assert_eq!(parts(file, 2301, 2301, false), [true; 3], "perhaps given another mode before the write");
+        assert_eq!(parts(directory, 2301, 2302, false)[1..], [false, true], "a directory");
     }
 
     proptest! {

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 
 use super::PromiseLayer;
 use super::effects::{Effect, Effects};
-use super::flags::{MODE, OWN, PERM, SIZE, XATTR, XATTR_REMOVED};
+use super::flags::{MODE, NLINK, OWN, PERM, RENAME, SIZE, XATTR, XATTR_REMOVED};
 
 /// The most disconnected or silent mounts remembered. A forgotten mount counts as out of touch since the brick's start.
 const BEHIND_MAX: usize = 4096;
@@ -120,6 +120,11 @@ impl Evictions {
         let state = self.state.lock();
         parts.iter().any(|part| state.changes.is_overtaken(*part, touch.mount.0, since))
     }
+
+    /// Whether another client has changed anything of an inode after the first `since` changes.
+    fn is_touched(&self, touch: &ClientEviction, gfid: Gfid, since: u64) -> bool {
+        self.state.lock().changes.is_touched(gfid, touch.mount.0, since)
+    }
 }
 
 impl ClientEviction {
@@ -158,7 +163,7 @@ const fn rests_on_belief(request: &Request) -> bool {
     }
 }
 
-/// The part of an inode that a change overwrites; `None` if it is neither a name, nor contents, nor attributes.
+/// The part of an inode that a change overwrites; `None` if it changes only times or marks.
 fn part(effect: &Effect) -> Option<ChangedPart<'_>> {
     match &effect.name {
         Some(name) => Some(ChangedPart::Name(effect.gfid, name)),
@@ -166,6 +171,7 @@ fn part(effect: &Effect) -> Option<ChangedPart<'_>> {
         None if effect.flags & (MODE | OWN | PERM | XATTR | XATTR_REMOVED) != 0 => {
             Some(ChangedPart::Attributes(effect.gfid))
         }
+        None if effect.flags & (NLINK | RENAME) != 0 => Some(ChangedPart::Links(effect.gfid)),
         None => None,
     }
 }
@@ -190,7 +196,9 @@ impl PromiseLayer {
         parts.extend(victim.map(ChangedPart::Contents));
         // A MKDIR replaces nothing, and others may already use the directory that its first attempt has made.
         let may_replace = request.kind() != FopKind::Mkdir;
-        if self.evictions.is_overtaken(&touch, &parts, since) || may_replace && self.has_newer(ctx, &parts).await {
+        if self.evictions.is_overtaken(&touch, &parts, since)
+            || may_replace && self.has_newer(ctx, &touch, &parts, since).await
+        {
             let (fop, client) = (request.kind().label(), ctx.client.0);
             tracing::warn!(
                 client,
@@ -204,18 +212,20 @@ impl PromiseLayer {
 
     /// Whether the stored times show a change after this one. Only those count that clients have stamped: the disk's own
     /// also move with marks and heals.
-    async fn has_newer(&self, ctx: &Context, parts: &[ChangedPart<'_>]) -> bool {
+    async fn has_newer(&self, ctx: &Context, touch: &ClientEviction, parts: &[ChangedPart<'_>], since: u64) -> bool {
         let Some(time) = ctx.time else { return false };
         for part in parts {
             let (gfid, parent, name) = match *part {
-                ChangedPart::Contents(gfid) | ChangedPart::Attributes(gfid) => (gfid, Gfid::NULL, Bytes::new()),
+                ChangedPart::Contents(gfid) | ChangedPart::Attributes(gfid) | ChangedPart::Links(gfid) => {
+                    (gfid, Gfid::NULL, Bytes::new())
+                }
                 ChangedPart::Name(parent, name) => (Gfid::NULL, parent, Bytes::copy_from_slice(name)),
             };
             let xdata = Some(Dict::new().with(keys::XATTR_MDATA, Value::Uint(64)));
             let lookup = Lookup { gfid, parent, flags: 0, name, xdata };
             if let Ok(found) = self.inner.fop(&Context::internal(Pid::SELF_HEAL_DAEMON), lookup).await
                 && found.xdata.is_some_and(|xdata| xdata.contains(keys::XATTR_MDATA))
-                && part.is_newer(&found.stat, time)
+                && part.is_newer(&found.stat, time, self.evictions.is_touched(touch, found.stat.gfid, since))
             {
                 return true;
             }

@@ -70,42 +70,69 @@ fn changed_options_count_at_once_in_a_folder_that_a_mount_has_for_itself() {
     kolab.ok(&format!("test -e {SPOOL}/d/new{number}")).unwrap();
 }
 
-/// Loses its server, changes files, and syncs them when the file in its third argument exists.
+/// Loses its server, changes files in `d`, and syncs them when the file in its third argument exists.
 const CHANGES_WHEN_CUT_OFF: &str = r#"
-import os, subprocess, sys, time
-folder, server, go_on = sys.argv[1:]
-os.chdir(folder)
-files = {}
-for name in [f"{kind}{n}" for kind in ["written", "own", "removed", "moved"] for n in range(6)]:
-    files[name] = os.open(name, os.O_RDWR | os.O_CREAT)
-    os.write(files[name], b"old")
-    os.fsync(files[name])
-for name in ["anew", "filled", "first"]:
-    os.mkdir(name)
-os.rmdir("first")
-filled = os.open("filled", os.O_RDONLY)
-os.rename("w1", "w2")
-os.unlink("w2")
-os.statvfs(".")
-subprocess.run(["ip", "route", "add", "blackhole", server], check=True)
-for n in range(6):
-    os.pwrite(files[f"written{n}"], b"AAA", 0)
-    os.pwrite(files[f"own{n}"], b"AAA", 0)
-    os.unlink(f"removed{n}")
-    os.rename(f"moved{n}", f"replaced{n}")
-os.rmdir("anew")
-os.rmdir("filled")
+import itertools, os, subprocess, sys, threading, time
+spool, server, go_on = sys.argv[1:]
+def route(verb):
+    subprocess.run(["ip", "route", verb, "blackhole", server], check=True)
+
+def prepare():
+    os.mkdir(f"{spool}/d")
+    os.chdir(f"{spool}/d")
+    for n in range(20):
+        with open(f"w{n}", "w") as file:
+            file.write("alone")
+        time.sleep(0.1)
+    for name in [f"{kind}{n}" for kind in ["written", "copied", "own", "removed", "moved"] for n in range(6)]:
+        files[name] = os.open(name, os.O_RDWR | os.O_CREAT)
+        os.write(files[name], b"old")
+        os.fsync(files[name])
+    for name in ["anew", "filled", "first"]:
+        os.mkdir(name)
+    os.rmdir("first")
+    files["filled"] = os.open("filled", os.O_RDONLY)
+    os.rename("w1", "w2")
+    os.unlink("w2")
+    os.statvfs(".")
+
+def change():
+    for n in range(6):
+        for kind in ["written", "copied", "own"]:
+            os.pwrite(files[f"{kind}{n}"], b"AAA", 0)
+        os.unlink(f"removed{n}")
+        os.rename(f"moved{n}", f"replaced{n}")
+    os.rmdir("anew")
+    os.rmdir("filled")
+
+# A mount answers early only for some time after the bricks' last reply. If a busy machine makes a change wait, the server
+# comes back and all begins again.
+for attempt in itertools.count():
+    files = {}
+    prepare()
+    route("add")
+    has_waited = threading.Event()
+    rescue = threading.Timer(2, lambda: (has_waited.set(), route("del")))
+    rescue.start()
+    change()
+    rescue.cancel()
+    rescue.join()
+    if not has_waited.is_set():
+        break
+    print("a change has waited", flush=True)
+    os.rename(f"{spool}/d", f"{spool}/attempt{attempt}")
 print("answered", flush=True)
 while not os.path.exists(go_on):
     time.sleep(0.05)
-subprocess.run(["ip", "route", "del", "blackhole", server], check=True)
+route("del")
 for n in range(6):
     os.fsync(files[f"own{n}"])
-    try:
-        os.fsync(files[f"written{n}"])
-        sys.exit("fsync has vouched for a write that was refused")
-    except OSError:
-        pass
+    for kind in ["written", "copied"]:
+        try:
+            os.fsync(files[f"{kind}{n}"])
+            sys.exit(f"fsync has vouched for a write to {kind}{n}, which is newer")
+        except OSError:
+            pass
 os.statvfs(".")
 assert os.listdir("filled") == ["new"], "a directory whose removal was refused stays dead"
 "#;
@@ -117,22 +144,27 @@ fn late_changes_meet_restarted_bricks(bricks: &str) -> Result<()> {
     volume(&format!("create imap0 {} force", bricks.replace('@', "gfs1:/srv/gfs/")))?;
     volume("start imap0")?;
     cluster::mount_at(&lab, "kolab", SPOOL)?;
-    alone_in(lab.host("kolab"), "d");
-    let args = format!("{SPOOL}/d {} {}", gfs1.address(), go_on.display());
+    let args = format!("{SPOOL} {} {}", gfs1.address(), go_on.display());
     let script = Script::start(&lab, "kolab", "cut-off", CHANGES_WHEN_CUT_OFF, &args)?;
-    ensure!(wait::until(PATIENCE, || script.output().contains("answered")), "{}", script.output());
+    ensure!(wait::until(PATIENCE * 3, || script.output().contains("answered")), "{}", script.output());
 
     let for_each = |step: &str| gfs1.ok(&format!("cd {SPOOL}/d && for n in $(seq 0 5); do {step} || exit; done"));
     cluster::mount_at(&lab, "gfs1", SPOOL)?;
     for_each("printf BBB | dd of=written$n conv=notrunc,fsync")?;
+    for_each("printf BBB | dd of=copied$n conv=notrunc && touch -d 2001-01-01 copied$n && sync copied$n")?;
     for_each("for name in removed replaced; do printf BBB > new && sync new && mv new $name$n; done && sync .")?;
     gfs1.ok(&format!("cd {SPOOL}/d && rmdir anew && mkdir anew && touch filled/new && sync . filled"))?;
     volume("stop imap0")?;
     volume("start imap0")?;
+    // A new mount, because the old one may not have found all bricks again.
+    gfs1.ok(&format!("umount {SPOOL}"))?;
+    cluster::mount_at(&lab, "gfs1", SPOOL)?;
+    // The bricks remember these renames, so the newer ctime refuses no write.
+    for_each("mv own$n rotated$n")?;
     std::fs::write(&go_on, "")?;
     script.finish(PATIENCE)?;
-    let found = for_each("test -d anew && cat written$n removed$n replaced$n own$n moved$n")?;
-    ensure!(found == "BBBBBBBBBAAAold".repeat(6), "{bricks}: {found}");
+    let found = for_each("test -d anew && cat written$n copied$n removed$n replaced$n rotated$n moved$n")?;
+    ensure!(found == "BBBBBBBBBBBBAAAold".repeat(6), "{bricks}: {found}");
     Ok(())
 }
 
