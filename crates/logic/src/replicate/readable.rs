@@ -166,6 +166,7 @@ pub fn needs_heal(reports: &SubvolMap<Option<InodeReport>>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::heal::{Matrix, find_direction};
     use mortar_types::SubvolId;
 
     fn interpret(reports: &SubvolMap<Option<InodeReport>>, arbiter: Option<ChildSet>) -> Readable {
@@ -205,6 +206,23 @@ mod tests {
     fn mutual_accusation_leaves_no_readable_copy() {
         let reports = SubvolMap::from(vec![report(4, &[(1, Slot::Data)]), report(4, &[(0, Slot::Data)])]);
         assert_eq!(sets(&interpret(&reports, None)).0, [false, false]);
+    }
+
+    #[test]
+    fn clients_read_the_copies_that_the_heal_takes_for_sources() {
+        let pairs = [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)];
+        for (accusations, away) in (0..64).flat_map(|bits| (0..=3).map(move |away| (bits, away))) {
+            let mut answers = SubvolMap::filled(3, Counters::clean(3));
+            for (_, (witness, accused)) in pairs.into_iter().enumerate().filter(|(bit, _)| accusations >> bit & 1 == 1)
+            {
+                answers[SubvolId(witness)].pending[SubvolId(accused)] = Changelog::in_slot(Slot::Data, 1);
+            }
+            let answers = answers.map(|child, counters| (child != SubvolId(away)).then(|| counters.clone()));
+            let there = answers.select(|_, counters| counters.is_some());
+            let healed_from = find_direction(Slot::Data, &Matrix::new(Slot::Data, &answers), there, Some(2)).sources;
+            let said = SubvolMap::from_fn(3, |child| answers[child].as_ref());
+            assert_eq!(unaccused(&said, Slot::Data, None, Quorum::Auto), healed_from, "{answers:?}");
+        }
     }
 
     #[test]

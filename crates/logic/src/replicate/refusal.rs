@@ -124,6 +124,13 @@ mod tests {
     }
 
     #[test]
+    fn a_majority_refuses_a_late_change_for_all() {
+        let late = Failed(Belief::OVERTAKEN);
+        let refusal = find(&vec![Done, late, late].into(), set(&[1, 1, 1]), Quorum::Auto).unwrap();
+        assert_eq!((refusal.errno, refusal.strayed, refusal.is_certain), (Belief::OVERTAKEN, set(&[1, 0, 0]), true));
+    }
+
+    #[test]
     fn a_name_that_one_of_two_equals_has_exists() {
         let refusal = find(&vec![Done, EXISTS].into(), set(&[1, 1]), Quorum::None).unwrap();
         assert_eq!((refusal.errno, refusal.is_certain), (Errno::EEXIST, false));

@@ -154,7 +154,7 @@ impl Forecast {
     pub(super) fn file_at(&self, parent: Gfid, name: &Bytes, now: Instant) -> Option<Iatt> {
         match self.names.leads(parent, name, self.alone_since(parent)?)? {
             NameTarget::To(gfid) => self.file(gfid, now),
-            NameTarget::Nowhere | NameTarget::ToDirectory(_) => None,
+            NameTarget::Nowhere | NameTarget::ToDirectory(_) | NameTarget::ToFileAhead(_) => None,
         }
     }
 
@@ -319,7 +319,7 @@ impl Forecast {
         let replaced = match self.names.leads(new.0, &new.1, alone_since)? {
             NameTarget::Nowhere => None,
             NameTarget::To(replaced) if replaced != gfid => Some(self.own_file(new.0, &new.1, now)?),
-            NameTarget::To(_) | NameTarget::ToDirectory(_) => return None,
+            NameTarget::To(_) | NameTarget::ToDirectory(_) | NameTarget::ToFileAhead(_) => return None,
         };
         let may_replace = replaced.is_none_or(|replaced| self.may_take(ctx, new.0, replaced, now));
         if !may_replace || !self.may_take(ctx, old.0, gfid, now) {
@@ -472,7 +472,7 @@ impl Forecast {
         }
         for (parent, name) in change.names.iter().flatten() {
             match self.names.forget(*parent, name) {
-                Some(NameTarget::To(gfid)) => self.made.remove(gfid),
+                Some(NameTarget::To(gfid) | NameTarget::ToFileAhead(gfid)) => self.made.remove(gfid),
                 // The change may remove the directory, which then takes no names.
                 Some(NameTarget::ToDirectory(gfid)) => self.rights.forget(gfid),
                 Some(NameTarget::Nowhere) | None => {}
@@ -487,7 +487,7 @@ impl Forecast {
             return;
         }
         match self.names.leads(parent, name, self.begun) {
-            Some(NameTarget::To(gfid)) => self.made.remove(gfid),
+            Some(NameTarget::To(gfid) | NameTarget::ToFileAhead(gfid)) => self.made.remove(gfid),
             Some(NameTarget::Nowhere) => {}
             // A directory moves with everything inside it, and an unknown name may be a directory.
             Some(NameTarget::ToDirectory(_)) | None => self.made.clear(),
@@ -579,5 +579,11 @@ fn is_ahead(stat: &Iatt) -> bool {
 }
 
 fn leads(stat: &Iatt) -> NameTarget {
-    if stat.is_dir() || is_ahead(stat) { NameTarget::ToDirectory(stat.gfid) } else { NameTarget::To(stat.gfid) }
+    if stat.is_dir() {
+        NameTarget::ToDirectory(stat.gfid)
+    } else if is_ahead(stat) {
+        NameTarget::ToFileAhead(stat.gfid)
+    } else {
+        NameTarget::To(stat.gfid)
+    }
 }

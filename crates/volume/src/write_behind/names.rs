@@ -18,9 +18,10 @@ const DIRECTORIES_MAX: usize = 65_536;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum NameTarget {
     Nowhere,
-    /// Or to a file whose changes must wait for the bricks, as those of an old directory do.
     ToDirectory(Gfid),
     To(Gfid),
+    /// To a file whose times lie ahead of this host's clock. Changes of the name wait for the bricks.
+    ToFileAhead(Gfid),
 }
 
 #[derive(Default)]

@@ -9,7 +9,7 @@ use mortar_fakes::local::{DirectConnection, DirectoryBrick};
 use mortar_logic::protection::Protection;
 use mortar_types::fop::{Create, Lookup, Mkdir, Open, Rename, Setattr, Stat, Unlink, Write, setattr_valid};
 use mortar_types::open_flags::{O_CREAT, O_RDWR};
-use mortar_types::{Along, Errno, Exclusivity, Fops, Outcome, Pid, UpcallSink, Value};
+use mortar_types::{Along, Errno, Exclusivity, Fops, Outcome, Pid, TimeFlags, UpcallSink, Value};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -227,5 +227,25 @@ async fn a_write_waits_for_the_disk_and_for_a_refusal() {
         let _held_up = setting.hold_up().await;
         assert!(!is_waiting(setting.write(file, 1, 0)).await);
         assert!(is_waiting(setting.write(file, offset, flags)).await);
+    }
+}
+
+#[tokio::test]
+async fn changes_wait_for_a_file_that_a_host_with_a_later_clock_has_written() {
+    for lead_seconds in [0, 3600] {
+        let setting = Setting::new().await;
+        let file = setting.create(USER, Gfid::ROOT, "a").await;
+        setting.create(USER, Gfid::ROOT, "b").await;
+        setting.unlink(USER, Gfid::ROOT, "b").await.unwrap();
+        let time = Some(Timespec::new(utime::now().sec + lead_seconds, 0));
+        let ctx = Context { time, time_flags: TimeFlags::CTIME.or(TimeFlags::MTIME), ..user(USER) };
+        let judge = Arc::clone(&setting.judge) as Arc<dyn Fops>;
+        judge.fop(&ctx, Write::new(file.0, Fd::ANONYMOUS, 0, "x")).await.unwrap();
+        setting.write(file, 1, O_DSYNC).await.unwrap();
+        let lookup = Lookup { gfid: Gfid::NULL, parent: Gfid::ROOT, flags: 0, name: "a".into(), xdata: None };
+        setting.volume.fop(&user(USER), lookup).await.unwrap();
+        let _held_up = setting.hold_up().await;
+        assert_eq!(is_waiting(setting.write(file, 2, 0)).await, lead_seconds > 0);
+        assert_eq!(is_waiting(setting.unlink(USER, Gfid::ROOT, "a")).await, lead_seconds > 0);
     }
 }
