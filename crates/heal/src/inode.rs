@@ -89,8 +89,8 @@ pub(super) async fn heal_telling(
     if !set.is_ready().await {
         return Err(Error::NotAllUp);
     }
-    let session = Session::new(set);
-    let looks = session.look(gfid).await;
+    let mut session = Session::new(set);
+    let looks = session.first_look(gfid).await;
     if is_gone(&session, &looks)? {
         return Ok(HealOutcome::Gone);
     }

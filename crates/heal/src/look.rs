@@ -1,7 +1,7 @@
 //! Looking at one inode on every child: attributes, xattrs and changelogs in one call each; and changing the changelogs.
 
 use mortar_logic::heal::metadata::Attributes;
-use mortar_logic::heal::{Correction, Direction, Matrix, Resolve, data, find_direction, undo_among};
+use mortar_logic::heal::{Correction, Direction, Matrix, Resolve, SLOTS, data, find_direction, undo_among};
 use mortar_logic::replicate::changelog::{Changelog, Counters, Slot};
 use mortar_logic::shard::PIECE_OF;
 use mortar_types::fop::{Setattr, Setxattr, Xattrop, XattropOp, setattr_valid};
@@ -111,11 +111,27 @@ impl Session<'_> {
         self.look_asking(gfid, self.there, Dict::new()).await
     }
 
+    /// The first look of a heal. A removed file is healed too if it is open on every child and some copy is accused: its
+    /// readers need every copy, and a fence stays while the accusation does. Otherwise removed copies count as missing.
+    pub(super) async fn first_look(&mut self, gfid: Gfid) -> CopyStates {
+        self.sees_removed = true;
+        let mut looks = self.look(gfid).await;
+        let removed = looks.answers.select(|_, answer| answer.as_ref().is_ok_and(|look| look.stat.nlink == 0));
+        self.sees_removed = removed == self.all() && SLOTS.into_iter().any(|slot| looks.matrix(slot).is_pending());
+        if !self.sees_removed {
+            removed.iter().for_each(|child| looks.answers[child] = Err(Errno::ENOENT));
+        }
+        looks
+    }
+
     /// Asks only `children`, with extra keys in `xdata` whose answers appear among the xattrs. Other children count as
     /// disconnected.
     pub(super) async fn look_asking(&self, gfid: Gfid, children: ChildSet, mut xdata: Dict) -> CopyStates {
         self.add_questions(&mut xdata);
         xdata.set(PIECE_OF, Value::Int(1));
+        if self.sees_removed {
+            xdata.set(keys::UNLINKED_LOOKUP, Value::Uint(1));
+        }
         let request = |_| nameless(gfid, Some(xdata.clone()));
         let answers = self.each(children, request).await;
         let answers = answers.map(|_, answer| match answer {

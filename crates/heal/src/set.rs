@@ -185,18 +185,20 @@ impl Healable for ReplicaSet {
 /// One heal at work on a replica set.
 pub struct Session<'a> {
     pub set: &'a ReplicaSet,
+    /// Whether a file counts as there that has no name left and is still open.
+    pub(crate) sees_removed: bool,
     calls: Calls<'a>,
 }
 
 impl<'a> Session<'a> {
     /// See [`Calls::new`].
     pub fn new(set: &'a ReplicaSet) -> Self {
-        Self { set, calls: Calls::new(set) }
+        Self { set, sees_removed: false, calls: Calls::new(set) }
     }
 
     /// See [`Calls::with_pid`].
     pub fn with_pid(set: &'a ReplicaSet, pid: Pid) -> Self {
-        Self { set, calls: Calls::with_pid(set, pid) }
+        Self { set, sees_removed: false, calls: Calls::with_pid(set, pid) }
     }
 }
 
