@@ -1,14 +1,15 @@
-//! Bricks that have joined the set empty, while the other ones are too few for a quorum.
+//! Bricks that have joined the set empty, and that a request cannot do without.
 //!
-//! Until the heal reaches an inode, no quorum has it. It would count as removed, and could be neither opened nor changed. So a
-//! request first has the heal make the inodes that it names. They may stay empty: the copies with the contents accuse them.
+//! Until the heal reaches an inode, a quorum with such a brick lacks it. It would count as removed, and could be neither
+//! opened nor changed. So a request first has the heal make the inodes that it names. They may stay empty: the copies with
+//! the contents accuse them.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_client::path;
 use mortar_types::fop::{LockType, Lookup};
-use mortar_types::{Context, Gfid, Pid, Request, SubvolId};
+use mortar_types::{ChildSet, Context, Gfid, Pid, Request, SubvolId};
 
 use crate::read::copies::Copies;
 use crate::read::lookup::typed;
@@ -22,31 +23,38 @@ impl Filling {
         Self { copies: Arc::clone(copies) }
     }
 
-    /// A whole child, if the quorum needs others that are being filled.
-    fn model(&self) -> Option<SubvolId> {
+    /// Whether the request needs no more children than `having`. A POSIX lock needs all that are up: once an old brick has
+    /// failed, a new one could not tell that the lock has had no other owner.
+    fn are_enough(&self, having: ChildSet, request: &Request) -> bool {
+        let children = &self.copies.children;
+        children.is_quorum(having) && (!matches!(request, Request::Lk(_)) || children.up().minus(having).is_empty())
+    }
+
+    /// A whole child, if the request needs others that are being filled.
+    fn model(&self, request: &Request) -> Option<SubvolId> {
         let children = &self.copies.children;
         if !children.quorum.is_configured() {
             return None;
         }
-        let (up, filling) = (children.up(), self.copies.changelogs.fences.filling());
-        up.minus(filling).first().filter(|_| children.is_quorum(up) && !children.is_quorum(up.minus(filling)))
+        let up = children.up();
+        let whole = up.minus(self.copies.changelogs.fences.filling());
+        whole.first().filter(|_| children.is_quorum(up) && !self.are_enough(whole, request))
     }
 
-    /// Gives a quorum the inodes that a change, an open or a POSIX lock needs. A failure is left to that request.
+    /// Gives enough children the inodes that a change, an open or a POSIX lock needs. A failure is left to that request.
     pub(crate) async fn prepare(&self, request: &mut Request) {
-        if self.model().is_some() && needs_inodes(request) {
+        if self.model(request).is_some() && needs_inodes(request) {
             Box::pin(self.spread_all(request)).await;
         }
     }
 
     async fn spread_all(&self, request: &mut Request) {
         self.copies.changelogs.fences.ask_newcomers().await;
-        let Some(model) = self.model() else { return };
+        let Some(model) = self.model(request) else { return };
         let (Copies { children, fds, .. }, mut inodes) = (&*self.copies, Vec::new());
         request.for_each_gfid(|gfid| inodes.push(*gfid));
-        if let Ok(Some(open)) = fds.of(request)
-            && children.is_quorum(open.open_at().and(children.up()))
-        {
+        let open = fds.of(request).ok().flatten();
+        if let Some(open) = open.as_ref().filter(|open| self.are_enough(open.open_at().and(children.up()), request)) {
             inodes.retain(|gfid| *gfid != open.inode.gfid);
         }
         let (made, removed) = request.made_and_removed();
@@ -55,12 +63,15 @@ impl Filling {
             inodes.extend(children.get(model).fop(&root(), lookup).await.map(|found| found.stat.gfid));
         }
         for gfid in inodes.into_iter().filter(|gfid| !gfid.is_root()) {
-            self.spread(model, gfid).await;
+            self.spread(model, gfid, request).await;
+        }
+        if let Some(open) = open {
+            open.forget_refusals();
         }
     }
 
-    /// Heals all names on the ways to an inode, unless a quorum has it with as many names as `model`.
-    async fn spread(&self, model: SubvolId, gfid: Gfid) {
+    /// Heals all names on the ways to an inode, unless enough children have it with as many names as `model`.
+    async fn spread(&self, model: SubvolId, gfid: Gfid, request: &Request) {
         let (Copies { children, healer, .. }, ctx) = (&*self.copies, &root());
         let lookup = Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
         let replies = typed(children.broadcast(ctx, children.up(), &lookup.into()).await);
@@ -68,7 +79,7 @@ impl Filling {
             let stat = &replies[id].as_ref()?.as_ref().ok()?.stat;
             Some(if stat.is_dir() { 1 } else { stat.nlink })
         };
-        if names(model).is_none() || children.is_quorum(children.up().filter(|id| names(id) == names(model))) {
+        if names(model).is_none() || self.are_enough(children.up().filter(|id| names(id) == names(model)), request) {
             return;
         }
         let whole = &**children.get(model);

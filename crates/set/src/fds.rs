@@ -79,6 +79,13 @@ impl<S: Scheme> OpenFd<S> {
         self.runtime.spawn(async move { open.open_late(child, epoch).await }).await.unwrap_or(Err(Errno::EIO.into()))
     }
 
+    /// Has the children that refused the open asked again: a heal has brought them the file.
+    pub fn forget_refusals(&self) {
+        for (_, fd) in self.children.lock().iter_mut().filter(|(_, fd)| matches!(fd, ChildFd::Refused { .. })) {
+            *fd = ChildFd::Closed;
+        }
+    }
+
     async fn open_late(&self, child: SubvolId, epoch: u64) -> Outcome<Fd> {
         let gfid = S::gfid(&self.inode);
         let fops = self.bricks.get(child);

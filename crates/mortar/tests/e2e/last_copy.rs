@@ -399,3 +399,59 @@ fn a_brick_with_an_intent_log_to_replay_is_not_released() {
         gfs1.ok("mortar release").map(drop)
     });
 }
+
+/// Waits until the file on a brick of gfs1 has grown by some lines.
+fn grows(lab: &Lab, path: &str) -> Result<()> {
+    let gfs1 = lab.host("gfs1");
+    soon(gfs1, &format!("test -e {path}"))?;
+    let size = gfs1.ok(&format!("stat -c %s {path}"))?;
+    soon(gfs1, &format!("test $(stat -c %s {path}) -gt $(({} + 50))", size.trim()))
+}
+
+#[test]
+fn a_held_lock_reaches_a_new_brick_before_an_old_one_fails() {
+    run("a_held_lock_reaches_a_new_brick_before_an_old_one_fails", || {
+        let lab = started("replica 2 @a @b")?;
+        volume(&lab, "heal imap0 disable")?;
+        cluster::mount_at(&lab, "kolab", SPOOL)?;
+        let kolab = lab.host("kolab");
+        kolab.ok(&format!("mkdir {SPOOL}/box"))?;
+        let mut owner =
+            kolab.spawn(&format!("exec 9<>{SPOOL}/box/db && flock 9 && while echo line >&9; do sleep 0.1; done"))?;
+        grows(&lab, "/srv/gfs/b/box/db")?;
+        volume(&lab, "add-brick imap0 replica 3 @c force")?;
+        grows(&lab, "/srv/gfs/c/box/db")?;
+        stop_brick(&lab, "a")?;
+        grows(&lab, "/srv/gfs/b/box/db")?;
+        cluster::mount_at(&lab, "gfs1", SPOOL)?;
+        lab.host("gfs1").ok(&format!("flock --nonblock --conflict-exit-code 99 {SPOOL}/box/db true; test $? = 99"))?;
+        kolab.kill_all();
+        Ok(owner.wait().map(drop)?)
+    });
+}
+
+#[test]
+fn a_removed_file_that_is_still_written_is_healed() {
+    run("a_removed_file_that_is_still_written_is_healed", || {
+        let lab = started("replica 3 @a @b @c")?;
+        volume(&lab, "heal imap0 disable")?;
+        cluster::mount_at(&lab, "kolab", SPOOL)?;
+        let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
+        kolab.ok("echo before > /run/line")?;
+        let mut writer = kolab.spawn(&format!("exec > {SPOOL}/scratch && while cat /run/line; do sleep 0.1; done"))?;
+        soon(gfs1, "grep before /srv/gfs/a/scratch")?;
+        stop_brick(&lab, "a")?;
+        kolab.ok(&format!("rm {SPOOL}/scratch && echo missed > /run/line"))?;
+        soon(gfs1, "grep missed /srv/gfs/b/.glusterfs/unlink/*")?;
+        kolab.ok("echo after > /run/line")?;
+        soon(gfs1, "grep after /srv/gfs/b/.glusterfs/unlink/*")?;
+        volume(&lab, "start imap0 force")?;
+        soon(gfs1, "grep -r after /srv/gfs/a")?;
+        volume(&lab, "heal imap0 enable")?;
+        soon(gfs1, "grep missed /srv/gfs/a/.glusterfs/unlink/*")?;
+        // A witness keeps its fence while any accusation stands.
+        soon(gfs1, "! getfattr -d -m afr.imap0 -e hex /srv/gfs/?/.glusterfs/unlink/* | grep '=0x0*[1-9a-f]'")?;
+        kolab.kill_all();
+        Ok(writer.wait().map(drop)?)
+    });
+}

@@ -101,6 +101,8 @@ impl<S: Scheme> PosixCall<'_, S> {
                     Ok(()) => return self.combine(replies),
                     Err(failure) => failure,
                 },
+                // The copies that lack the file may not have got it yet.
+                None if !taken.is_empty() && !away(&replies).is_empty() => Errno::ENOTCONN.into(),
                 None => {
                     errnos(&replies).min_by_key(|errno| *errno != Errno::ENOTCONN).unwrap_or(Errno::ENOTCONN).into()
                 }
