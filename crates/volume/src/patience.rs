@@ -93,6 +93,8 @@ impl Patience {
             };
             match outcome {
                 Err(failure) if is_undecided(&failure) => (sent, last) = (sent.or(Some(now)), failure),
+                // The copies are back, so the caller is told of the lost connection, not of a bad disk.
+                Ok(None) if last.lacks_a_copy() => return Err(Errno::ENOTCONN.into()),
                 outcome => return outcome?.ok_or(last),
             }
         }
@@ -438,6 +440,32 @@ mod tests {
             assert_eq!(["a", "b", "c", "d"].map(|name| brick.at(&[name]).is_some()), [false, false, true, true]);
             assert_eq!(brick.at(&["c"]).unwrap().data, b"line");
         }
+    }
+
+    /// Makes a removal, lets another host take the name, and then finds no good copy.
+    struct LosesItsCopy(Arc<dyn Fops>);
+
+    #[async_trait]
+    impl Fops for LosesItsCopy {
+        async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+            let removes = matches!(request, Request::Unlink(_));
+            let reply = self.0.call(ctx, request).await?;
+            if !removes {
+                return Ok(reply);
+            }
+            self.0.fop(ctx, create("lock", Gfid([8; 16]))).await?;
+            Err(Failure { errno: Errno::EIO, xdata: Some(Dict::new().with(keys::COPY_AWAY, Value::Int(1))) })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_doubt_after_an_outage_is_not_told_as_an_io_error() {
+        let brick = Brick::new("b");
+        let locks = HeldLocks::new(Arc::new(LosesItsCopy(brick.connect())));
+        let mount: Arc<dyn Fops> = Patience::new(Arc::clone(&locks) as Arc<dyn Fops>, locks, |_, _| true);
+        let ctx = Context { subject: Some(FILE), ..Context::default() };
+        mount.fop(&ctx, create("lock", FILE)).await.unwrap();
+        assert_eq!(mount.call(&ctx, unlink("lock")).await, Err(Errno::ENOTCONN.into()));
     }
 
     #[tokio::test(start_paused = true)]
