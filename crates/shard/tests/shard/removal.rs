@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use mortar_types::Gfid;
 use mortar_types::fop::{Link, Rename};
 use mortar_types::open_flags::O_RDWR;
+use mortar_types::{Gfid, Request};
 
 use crate::volume::{PIECE, Volume, bytes, eventually};
 
@@ -36,6 +36,31 @@ async fn the_pieces_go_with_the_last_of_several_names() {
     assert_eq!((volume.pieces(gfid).len(), volume.markers()), (2, 0));
     tokio::try_join!(one.unlink("b"), other.unlink("c")).unwrap();
     volume.swept(gfid).await;
+}
+
+#[tokio::test]
+async fn a_rename_succeeds_although_another_client_removes_what_it_replaces() {
+    let Some(volume) = Volume::new() else { return };
+    cov_mark::check!(victim_has_gone);
+    let (renamer, remover) = (volume.unpromised_client(), volume.unpromised_client());
+    let (old, new) = (remover.put("a", 3).await, renamer.put("new", 2).await);
+    remover.fop(Link { gfid: old, new_parent: ROOT, new_name: bytes("b"), xdata: None }).await.unwrap();
+    renamer.take_log();
+    let stalled = renamer.stall_sizes().await;
+    let removal = async {
+        // The renamer has seen both names when it looks for the directory of the markers.
+        let is_for_markers = |request: &Request| matches!(request, Request::Lookup(r) if r.name == ".remove_me");
+        eventually("the renamer's lookup", || renamer.take_log().iter().any(is_for_markers)).await;
+        for name in ["a", "b"] {
+            remover.unlink(name).await.unwrap();
+        }
+        volume.swept(old).await;
+        drop(stalled);
+    };
+    let rename =
+        Rename { old_parent: ROOT, new_parent: ROOT, old_name: bytes("new"), new_name: bytes("a"), xdata: None };
+    tokio::join!(renamer.fop(rename), removal).0.unwrap();
+    assert_eq!(remover.lookup("a").await.unwrap().stat.gfid, new);
 }
 
 #[tokio::test]

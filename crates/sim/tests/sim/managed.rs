@@ -73,7 +73,6 @@ fn a_copy_that_is_healed_while_the_file_is_open_gets_its_size() {
 
 #[test]
 fn two_hosts_replace_a_sharded_file_at_once() {
-    cov_mark::check!(victim_has_gone);
     check(Setup { scenario: Scenario::Witness, sharded: true, leads: false, ..with(Rule::Replace) }, [54, 291]);
 }
 
