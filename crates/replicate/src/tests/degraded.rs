@@ -30,6 +30,19 @@ async fn an_overwritten_file_has_two_data_counts() {
     assert_eq!(volume.counters(0, &["a"], "trusted.afr.dirty"), "00000000 00000000 00000000");
 }
 
+/// The absent copy may be the only good one, and an accusation would split the file.
+#[tokio::test(start_paused = true)]
+async fn a_create_that_only_opens_a_file_accuses_no_copy_of_missing_it() {
+    let (volume, client, _) = degraded(async |client| client.file("old").await).await;
+    for (name, is_new) in [("old", false), ("new", true)] {
+        let asked = Value::Gfid(Gfid::random());
+        let xdata = Some(Dict::new().with(keys::GFID_REQ, asked));
+        let (parent, along) = (Gfid::ROOT, Along::NOTHING);
+        client.fop(Create { parent, flags: 2, mode: 0o644, umask: 0, name: name.into(), along, xdata }).await.unwrap();
+        assert_eq!(pending(&volume, &[name]).starts_with("00000001 00000001"), is_new, "{name}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_burst_of_writes_counts_once() {
     let (volume, client, file) = degraded(async |client| client.file("a").await).await;

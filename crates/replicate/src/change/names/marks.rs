@@ -179,7 +179,9 @@ impl NameMarks {
                 }
             }
             Mark::Accuse(missed) => {
-                if let (Some(kind), Some(gfid)) = (plan.makes, new_gfid(replies, verdict)) {
+                // An absent copy has missed nothing of a file that was only opened, and may be its only good one.
+                let made = new_gfid(replies, verdict).filter(|gfid| plan.created_as.is_none_or(|own| own == *gfid));
+                if let (Some(kind), Some(gfid)) = (plan.makes, made) {
                     let pending = verdict::new_inode_accusations(*missed, replies.len(), kind);
                     self.changelogs.mark_with(gfid, verdict.done, &pending, Changelog::CLEAN, None).await;
                 }
