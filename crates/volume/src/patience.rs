@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use mortar_logic::receipts::{Cause, Receipt};
 use mortar_types::fop::{ChangeReply, Create, EntryReply, LockType, Rename, RenameReply, Write};
-use mortar_types::open_flags::{O_APPEND, O_EXCL, O_TRUNC};
+use mortar_types::open_flags::{O_APPEND, O_EXCL};
 use mortar_types::{
     Abilities, Context, Errno, Failure, Fd, Fops, Gfid, Iatt, Outcome, Reply, Request, UpcallSink, Value, keys,
 };
@@ -219,7 +219,7 @@ fn trace_new_name(request: &Request, there: Option<Iatt>) -> Trace {
     match (there.filter(|there| Some(there.gfid) == wanted), request) {
         (None, _) => Trace::None,
         (Some(_), Request::Create(create)) => {
-            Trace::Begun(Box::new(Create { flags: create.flags & !(O_EXCL | O_TRUNC), ..create.clone() }.into()))
+            Trace::Begun(Box::new(Create { flags: create.flags & !O_EXCL, ..create.clone() }.into()))
         }
         (Some(stat), _) => Trace::Made(
             EntryReply { stat, preparent: Iatt::default(), postparent: Iatt::default(), xdata: None }.into(),

@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use mortar_types::fop::{Create, Open, Release};
+use mortar_types::fop::{Create, Ftruncate, Open, Release, Truncate};
 use mortar_types::open_flags::{
     O_ACCMODE, O_APPEND, O_CREAT, O_DIRECT, O_EXCL, O_EXEC, O_RDWR, O_SYNC, O_TRUNC, O_WRONLY,
 };
-use mortar_types::{Along, Errno, Fd, Gfid, keys};
+use mortar_types::{Along, Errno, Fd, Gfid, Iatt, keys};
 
 use super::config::{Config, DirectIo};
 use super::entries::{NameOperations, believed, checked, is_led};
@@ -70,7 +70,9 @@ pub(super) async fn create(
     let fresh = xdata.as_ref().and_then(|xdata| xdata.get_gfid(keys::GFID_REQ));
     let request = Create {
         parent: parent.gfid,
-        flags: volume_flags(flags, config.writeback_cache) | flags & O_EXCL | O_CREAT,
+        // With `O_TRUNC`, each brick would empty what has this name there: without the file's lock, and even if a good
+        // copy has renamed it.
+        flags: volume_flags(flags & !O_TRUNC, config.writeback_cache) | flags & O_EXCL | O_CREAT,
         mode: mode & 0o7777,
         umask,
         name: name.clone(),
@@ -78,11 +80,9 @@ pub(super) async fn create(
         xdata,
     };
     let mut reply = call.ask(request).await?;
-    // Another client created the file first, so this request has truncated that client's file.
-    if open_flags & abi::OPEN_KILL_SUIDGID != 0 && fresh != Some(reply.stat.gfid) {
+    if flags & O_TRUNC != 0 && fresh != Some(reply.stat.gfid) {
         let file = (reply.stat.gfid, reply.fd);
-        let cleared = set_id::clear(call, file.0, Some(file.1), &reply.stat).await;
-        reply.stat = or_close(call, file, cleared).await?.unwrap_or(reply.stat);
+        reply.stat = or_close(call, file, empty(call, file, (flags, open_flags)).await).await.map_err(stale)?;
     }
     names.learn(parent.gfid, &reply.postparent, reply.xdata.as_ref());
     let entry = believed(known.entry(parent.node, &name, &reply.stat)?, reply.xdata.as_ref());
@@ -94,6 +94,21 @@ pub(super) async fn create(
     }
     let body = Body::created(&entry, handle, cache_flags(config, known.appends_directly(flags)));
     Ok(Response { answer: Answer::Body(body), grant: Grant::Created(node, handle) })
+}
+
+/// Truncates a file that another client has created first, and returns its attributes.
+async fn empty(call: Call<'_>, (gfid, fd): (Gfid, Fd), (flags, open_flags): (u32, u32)) -> Result<Iatt> {
+    if flags & O_ACCMODE == 0 {
+        // An fd for reading cannot truncate. Without an fd, the caller's right to write is checked.
+        call.ask(Truncate { gfid, offset: 0, xdata: None }).await?;
+    } else {
+        call.ask(Ftruncate { gfid, fd, offset: 0, xdata: None }).await?;
+    }
+    let stat = call.fstat(gfid, fd).await?;
+    if open_flags & abi::OPEN_KILL_SUIDGID == 0 {
+        return Ok(stat);
+    }
+    Ok(set_id::clear(call, gfid, Some(fd), &stat).await?.unwrap_or(stat))
 }
 
 /// Closes the file if `outcome`, a later step of opening it, has failed: the kernel will never get its handle.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use mortar_mount::bridge::{Config, DirectIo};
 use mortar_types::{Errno, FopKind, Iatt, Recalled, Upcall};
-use rustix::fs::{FallocateFlags, FlockOperation, RenameFlags, XattrFlags};
+use rustix::fs::{FallocateFlags, FlockOperation, Mode, OFlags, RenameFlags, XattrFlags, open};
 use rustix::io::ReadWriteFlags;
 
 use crate::support::TestMount;
@@ -225,6 +225,23 @@ fn an_open_truncates() {
     fs::write(mount.path("file"), "long content").unwrap();
     fs::write(mount.path("file"), "short").unwrap();
     assert_eq!(fs::read(mount.path("file")).unwrap(), b"short");
+}
+
+/// Another host makes the file between the kernel's lookup and its CREATE.
+#[test]
+fn a_create_empties_a_file_that_was_there_by_a_truncation_of_its_own() {
+    let Some(mount) = TestMount::new() else { return };
+    for (name, truncation) in [("written", FopKind::Ftruncate), ("read", FopKind::Truncate)] {
+        mount.volume.make_file(name, b"theirs");
+        mount.volume.answer_lookups_as(&["absent"]);
+        mount.volume.take_calls();
+        let access = if name == "read" { OFlags::RDONLY } else { OFlags::WRONLY };
+        let file = File::from(open(mount.path(name), access | OFlags::CREATE | OFlags::TRUNC, Mode::RUSR).unwrap());
+        let calls = mount.volume.take_calls();
+        assert!(calls.contains(&FopKind::Create) && calls.contains(&truncation), "{name}: {calls:?}");
+        assert_eq!(file.metadata().unwrap().len(), 0, "{name}");
+        assert_eq!(fs::read(mount.volume.directory().join(name)).unwrap(), b"", "{name}");
+    }
 }
 
 #[test]

@@ -30,16 +30,38 @@ async fn an_overwritten_file_has_two_data_counts() {
     assert_eq!(volume.counters(0, &["a"], "trusted.afr.dirty"), "00000000 00000000 00000000");
 }
 
+async fn create_as(client: &Client, name: &'static str, gfid: Gfid) -> CreateReply {
+    let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
+    let (parent, along) = (Gfid::ROOT, Along::NOTHING);
+    client.fop(Create { parent, flags: 2, mode: 0o644, umask: 0, name: name.into(), along, xdata }).await.unwrap()
+}
+
 /// The absent copy may be the only good one, and an accusation would split the file.
 #[tokio::test(start_paused = true)]
 async fn a_create_that_only_opens_a_file_accuses_no_copy_of_missing_it() {
     let (volume, client, _) = degraded(async |client| client.file("old").await).await;
     for (name, is_new) in [("old", false), ("new", true)] {
-        let asked = Value::Gfid(Gfid::random());
-        let xdata = Some(Dict::new().with(keys::GFID_REQ, asked));
-        let (parent, along) = (Gfid::ROOT, Along::NOTHING);
-        client.fop(Create { parent, flags: 2, mode: 0o644, umask: 0, name: name.into(), along, xdata }).await.unwrap();
+        create_as(&client, name, Gfid::random()).await;
         assert_eq!(pending(&volume, &[name]).starts_with("00000001 00000001"), is_new, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_create_that_only_opens_a_file_believes_no_stale_copy() {
+    for (stale, is_repeat) in [(0, false), (1, false), (0, true), (1, true)] {
+        let volume = Volume::new(2);
+        let writer = volume.client();
+        let file = writer.file("a").await;
+        writer.layer.quiesce().await;
+        volume.bricks[stale].set_up(false);
+        writer.write(file, 0, "new").await.unwrap();
+        writer.layer.quiesce().await;
+        volume.bricks[stale].set_up(true);
+        let late = volume.client_with(|options| options.read_subvolume = Some(SubvolId(stale)));
+        let asked = if is_repeat { file.0 } else { Gfid::random() };
+        let opened = create_as(&late, "a", asked).await;
+        assert_eq!(late.read((file.0, opened.fd)).await.unwrap(), "new");
+        assert_eq!(opened.stat.size, 3);
     }
 }
 

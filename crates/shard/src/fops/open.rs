@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use mortar_types::fop::{Create, CreateReply, Ftruncate, Mknod, Open, Release};
+use mortar_types::fop::{Create, CreateReply, Mknod, Open, Release};
 use mortar_types::open_flags::{O_ACCMODE, O_APPEND, O_CREAT, O_EXCL, O_TRUNC};
-use mortar_types::{Along, Context, Fd, FileType, Gfid, Iatt, Outcome, Remarks, Reply, Value, keys};
+use mortar_types::{Along, Context, Fd, FileType, Gfid, Outcome, Remarks, Reply, Value, keys};
 
 use super::truncate::truncate;
 use crate::format::{self, BLOCK_BYTES, Totals};
@@ -19,7 +19,8 @@ use crate::steps::{markers, sweep};
 
 pub(super) async fn create(layer: &Arc<Layer>, ctx: &Context, mut request: Create) -> Outcome<Reply> {
     let (flags, block_bytes) = (request.flags, layer.options.block_bytes);
-    request.flags &= !(O_APPEND | O_TRUNC);
+    debug_assert_eq!(flags & O_TRUNC, 0, "the mount truncates a file that was there by a request of its own");
+    request.flags &= !O_APPEND;
     let xdata = request.xdata.get_or_insert_default();
     let gfid = xdata.get_gfid(keys::GFID_REQ).unwrap_or_else(Gfid::random);
     xdata.set(keys::GFID_REQ, Value::Gfid(gfid));
@@ -61,26 +62,18 @@ fn first_totals(along: &mut Along, block_bytes: u64) -> Totals {
     Totals::default()
 }
 
-/// A CREATE has opened a file that was there. Applies the flags that were left out.
+/// A CREATE has opened a file that was there, and has left `O_APPEND` out.
 async fn adopt_existing(layer: &Arc<Layer>, ctx: &Context, mut reply: CreateReply, flags: u32) -> Outcome<Reply> {
     let (gfid, fd) = (reply.stat.gfid, reply.fd);
     let file = base::sharded(layer, ctx, gfid, fd).await?;
     if let Some(file) = &file {
         let target = Target { layer, ctx, file, fd };
-        let emptied = begin_use(target, flags).await?;
-        reply.stat = match emptied {
-            Some(stat) => stat,
-            None => target.whole(&target.base().await?),
-        };
-    } else {
-        if flags & O_TRUNC != 0 {
-            reply.stat = layer.child.fop(ctx, Ftruncate { gfid, fd, offset: 0, xdata: None }).await?.post;
-        }
-        if flags & O_APPEND != 0 {
-            let flags = flags & !(O_CREAT | O_EXCL | O_TRUNC);
-            reply.fd = layer.child.fop(ctx, Open { gfid, flags, xdata: None }).await?.fd;
-            close(layer, ctx, (gfid, fd)).await;
-        }
+        target.check_unpromised().await;
+        reply.stat = target.whole(&target.base().await?);
+    } else if flags & O_APPEND != 0 {
+        let flags = flags & !(O_CREAT | O_EXCL);
+        reply.fd = layer.child.fop(ctx, Open { gfid, flags, xdata: None }).await?.fd;
+        close(layer, ctx, (gfid, fd)).await;
     }
     layer.fds.insert(reply.fd, OpenFile { file, flags });
     Ok(reply.into())
@@ -109,15 +102,15 @@ pub(super) async fn open(layer: &Arc<Layer>, ctx: &Context, mut request: Open) -
     Ok(reply.into())
 }
 
-/// What follows the opening of a base. Returns the file's attributes if it was emptied.
-async fn begin_use(target: Target<'_>, flags: u32) -> Outcome<Option<Iatt>> {
+/// What follows the OPEN of a base.
+async fn begin_use(target: Target<'_>, flags: u32) -> Outcome<()> {
     target.check_unpromised().await;
     if flags & O_TRUNC == 0 {
-        return Ok(None);
+        return Ok(());
     }
     // An fd for reading cannot truncate. Without an fd, the caller's right to write is checked.
     let fd = if flags & O_ACCMODE == 0 { Fd::ANONYMOUS } else { target.fd };
-    Ok(Some(truncate(Target { fd, ..target }, 0).await?.post))
+    truncate(Target { fd, ..target }, 0).await.map(drop)
 }
 
 pub(super) async fn release(layer: &Arc<Layer>, ctx: &Context, request: Release) -> Outcome<Reply> {

@@ -130,7 +130,7 @@ async fn a_file_keeps_the_form_that_it_was_made_with() {
 }
 
 #[tokio::test]
-async fn a_create_that_finds_the_file_truncates_and_appends_to_all_of_it() {
+async fn a_create_that_finds_the_file_appends_to_all_of_it() {
     let Some(volume) = Volume::new() else { return };
     let client = volume.client();
     client.below.fop(&Context::default(), creation("plain", O_RDWR)).await.unwrap();
@@ -140,8 +140,6 @@ async fn a_create_that_finds_the_file_truncates_and_appends_to_all_of_it() {
         let found = client.fop(creation(name, O_RDWR | O_APPEND)).await.unwrap();
         assert_eq!(found.stat.size, 2 * PIECE);
         assert_eq!(client.write((found.stat.gfid, found.fd), 0, b"x").await.unwrap().post.size, 2 * PIECE + 1);
-        assert_eq!(client.fop(creation(name, O_RDWR | O_TRUNC)).await.unwrap().stat.size, 0);
-        assert_eq!((client.stat(found.stat.gfid).await.size, volume.pieces(found.stat.gfid)), (0, vec![]));
     }
 }
 

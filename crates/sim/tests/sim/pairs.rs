@@ -196,3 +196,9 @@ fn a_link_file_that_is_being_healed_does_not_pass_for_the_mail() {
     cov_mark::check!(link_file_is_healed_with_its_target);
     check([40_254]);
 }
+
+#[test]
+fn a_create_that_opens_the_log_neither_splits_it_nor_reads_a_stale_copy() {
+    cov_mark::check!(create_opens_a_file_that_was_there);
+    check([105_220, 110_537]);
+}

@@ -199,7 +199,7 @@ impl Core {
         if writes == Some(Writes::Waited) || lags {
             return ControlFlow::Continue(request);
         }
-        state.time = utime::after(state.time, utime::now());
+        state.time = utime::after(state.time, ctx.time.unwrap_or_else(utime::now));
         let Some((time, time_flags)) = utime::stamp(&request, state.time) else {
             return ControlFlow::Continue(request);
         };

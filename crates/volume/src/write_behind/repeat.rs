@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use mortar_logic::changes::Change;
 use mortar_types::fop::{AckReply, Create, Release, Write};
-use mortar_types::open_flags::{O_EXCL, O_TRUNC};
+use mortar_types::open_flags::O_EXCL;
 use mortar_types::{Context, Errno, Failure, Fd, Gfid, Outcome, Reply, Request};
 use tokio::time::Instant;
 
@@ -79,7 +79,7 @@ impl Core {
         tracing::info!(fop = request.kind().label(), %failure, "a change that was answered waits for the bricks");
         if let Request::Create(Create { flags, .. }) = &mut request {
             // The first attempt may have created the file.
-            *flags &= !(O_EXCL | O_TRUNC);
+            *flags &= !O_EXCL;
         }
         while self.is_for_now(&failure) {
             {

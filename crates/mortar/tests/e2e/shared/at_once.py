@@ -154,6 +154,22 @@ class Exclusive:
         assert sorted(done) == sorted(os.listdir('new')), f'{len(done)} winners of {len(os.listdir("new"))} names'
 
 
+class Overwrite:
+    """Of all processes that create or empty one file and write a record, the last one's record stays."""
+    def work(self, me, number):
+        while going():
+            # The clock gives all the same new name at the same moment.
+            name = f'new/{int(time.time() * 20)}'
+            with open(name, 'w') as file:
+                file.write(me.ljust(20))
+            yield f'{name}:{me}'
+            time.sleep(-time.time() % 0.05)
+
+    def result(self, done):
+        for name in {record.split(':')[0] for record in done}:
+            assert f'{name}:{whole(name).strip()}' in done, f'{name} has {whole(name)!r}'
+
+
 class Listing:
     """A name that is there the whole time is in every listing, once."""
     def work(self, me, number):
@@ -219,7 +235,7 @@ class Grow:
 
 
 rules = {'append': Append, 'replace': Replace, 'mail': Mail, 'lock': Lock, 'flock': Flock, 'dotlock': Dotlock, 'crowd': Dotlock,
-         'exclusive': Exclusive, 'listing': Listing, 'busy': Busy, 'grow': Grow}
+         'exclusive': Exclusive, 'overwrite': Overwrite, 'listing': Listing, 'busy': Busy, 'grow': Grow}
 os.chdir(directory)
 if host == 'begin':
     for made in ('tmp', 'new', 'cur'):

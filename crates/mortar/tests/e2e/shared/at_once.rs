@@ -9,8 +9,20 @@ use super::{HOSTS, PLACE};
 use crate::script::Script;
 
 const PROGRAM: &str = include_str!("at_once.py");
-pub(super) const RULES: [&str; 11] =
-    ["append", "replace", "mail", "lock", "flock", "dotlock", "crowd", "exclusive", "listing", "busy", "grow"];
+pub(super) const RULES: [&str; 12] = [
+    "append",
+    "replace",
+    "mail",
+    "lock",
+    "flock",
+    "dotlock",
+    "crowd",
+    "exclusive",
+    "overwrite",
+    "listing",
+    "busy",
+    "grow",
+];
 /// The rules that are also checked while a brick is killed: one each for contents, names and locks.
 pub(super) const RULES_WITH_FAULTS: [&str; 3] = ["append", "mail", "lock"];
 const SECONDS: u32 = 4;

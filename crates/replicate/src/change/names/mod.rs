@@ -8,7 +8,7 @@
 //! * [`found`]: changes that a lookup has found, and that are acknowledged because of it;
 //! * [`inherited`]: rights that a new inode gets from a stale copy of its directory;
 //! * [`undo`]: names that only stale copies have made;
-//! * [`opened`]: the fds that a CREATE opens.
+//! * [`opened`]: what a CREATE opens.
 
 mod found;
 mod informed;
@@ -53,7 +53,7 @@ use informed::{Informed, fail_other_gfids};
 use inherited::InheritedRights;
 use last_names::{LastNames, ask_names, told_removed};
 use marks::{DirtyMarks, NameMarks, Raised};
-use opened::OpenedByCreate;
+use opened::{OpenedByCreate, require_good_copy, was_there};
 use plan::{NamesInOrder, Plan};
 use undo::Undo;
 
@@ -82,6 +82,13 @@ impl LockedNames {
     fn names_of(&self, dir: Gfid) -> impl Iterator<Item = &Names> {
         self.locks.iter().filter(move |(gfid, _)| *gfid == dir).filter_map(|(_, lock)| Some(&lock.work()?.names))
     }
+}
+
+/// A change that the bricks have made.
+struct Changed {
+    reply: Reply,
+    /// See [`was_there`].
+    was_there: bool,
 }
 
 pub(crate) struct NameChanges {
@@ -184,8 +191,8 @@ impl NameChanges {
             Box::pin(self.marks.pass_up(&plan, begun.targets)).await?;
         }
         let was_sent = is_repeat(&request);
-        let ctx = &Context { granted_at: begun.granted_at, ..ctx.clone() };
-        let mut outcome = self.run(ctx, request, &plan, &begun).await;
+        let locked = &Context { granted_at: begun.granted_at, ..ctx.clone() };
+        let mut outcome = self.run(locked, request, &plan, &begun).await;
         if let Err(failure) = &mut outcome
             && was_sent
             && matches!(failure.errno, Errno::EEXIST | Errno::ENOENT)
@@ -195,7 +202,12 @@ impl NameChanges {
         drop(begun);
         drop(order);
         drop(moves);
-        outcome
+        let Changed { mut reply, was_there } = outcome?;
+        if let (Reply::CreateReply(created), true) = (&mut reply, was_there) {
+            cov_mark::hit!(create_opens_a_file_that_was_there);
+            Box::pin(require_good_copy(&self.reader, ctx, created)).await?;
+        }
+        Ok(reply)
     }
 
     /// Locks the names, marks the directories where that is needed, and finds the copies that the change goes to.
@@ -307,7 +319,7 @@ impl NameChanges {
         Ok(locks)
     }
 
-    async fn run(&self, ctx: &Context, mut request: Request, plan: &Plan, begun: &LockedNames) -> Outcome<Reply> {
+    async fn run(&self, ctx: &Context, mut request: Request, plan: &Plan, begun: &LockedNames) -> Outcome<Changed> {
         let targets = self.informed.for_new_name(&request, begun.targets).await;
         let parent = self.rights.parent(&request, targets).await;
         let spared = self.undo.would_take_back(ctx, &request, targets).await;
@@ -351,7 +363,7 @@ impl NameChanges {
                 cov_mark::hit!(quorum_of_accused_copies_has_the_name);
             }
             self.record_refusal(ctx, &request, plan, begun, &refusal, &replies).await?;
-            return answer(replies, Answer::Error(refusal.errno));
+            return answer(replies, Answer::Error(refusal.errno)).map(|reply| Changed { reply, was_there: false });
         }
         let terms = Terms { slot: Slot::Entry, quorum: self.children.quorum, good, refused: begun.refused };
         let mut verdict = verdict::judge(&outcomes(&replies), &terms);
@@ -376,7 +388,8 @@ impl NameChanges {
         if verdict.mark != Mark::StayDirty {
             self.note_unsynced(&request, plan, &verdict, &replies, &sessions).await;
         }
-        self.note_names(&request, &verdict, &replies);
+        let was_there = was_there(&request, &verdict, &replies);
+        self.note_names(&request, &verdict, &replies, was_there);
         self.note_removed_name(&request, begun, &verdict, &replies);
         let right = self.rights.accuse_wrong(parent, &verdict, &replies).await?;
         let mut reply = answer(replies, right.unwrap_or(verdict.answer))?;
@@ -392,9 +405,11 @@ impl NameChanges {
             tell_first_contents(&mut reply, sent);
         }
         if let (Reply::CreateReply(reply), Request::Create(create)) = (&mut reply, &request) {
+            // A data lock that came along takes all copies for good ones.
+            let bundle = bundle.filter(|_| !was_there);
             reply.fd = self.hand_over_file(ctx, create.flags, reply.stat.gfid, &verdict, &mut opened, bundle)?;
         }
-        Ok(reply)
+        Ok(Changed { reply, was_there })
     }
 
     /// Handles a change that informed copies refused: records which other copies made it, and undoes it there.
@@ -473,7 +488,7 @@ impl NameChanges {
     }
 
     /// Updates the hints, and caches which copies of a new inode are good.
-    fn note_names(&self, request: &Request, verdict: &Verdict, replies: &Replies) {
+    fn note_names(&self, request: &Request, verdict: &Verdict, replies: &Replies, was_there: bool) {
         let (made, removed) = request.made_and_removed();
         if let (Request::Unlink(_), Some((parent, name))) = (request, &removed)
             && let Some(hint) = self.hints.get(*parent, name)
@@ -490,7 +505,7 @@ impl NameChanges {
             return;
         };
         self.hints.note(parent, name, Hint { gfid: stat.gfid, kind });
-        if makes_inode(request) {
+        if makes_inode(request) && !was_there {
             // An arbiter has the file but never its contents: not even its size may be believed.
             let data = self.children.arbiters.filter(|_| kind == FileType::Regular);
             let data = data.map_or(verdict.done, |arbiters| verdict.done.minus(arbiters));

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use mortar_logic::replicate::verdict::NewInode;
 use mortar_set::locks::gate::{Name, Pass};
 use mortar_types::fop::Lookup;
-use mortar_types::open_flags::O_TRUNC;
-use mortar_types::{Context, Errno, FileType, Gfid, Outcome, Reply, Request, keys};
+use mortar_types::{Context, Errno, FileType, Gfid, Outcome, Reply, Request};
 
 use super::NameChanges;
+use super::opened::created_as;
 use crate::read::hints::Hint;
 use crate::read::lookup::typed;
 use crate::scheme::OwnLock;
@@ -89,15 +89,10 @@ impl NameChanges {
             places: vec![(parent, name.clone())],
             victims: Vec::new(),
             makes,
-            created_as: None,
+            created_as: created_as(request),
         };
         Ok(match request {
-            Request::Create(r) => {
-                // With `O_TRUNC` the contents are new in any case.
-                let xdata = r.xdata.as_ref().filter(|_| r.flags & O_TRUNC == 0);
-                let created_as = xdata.and_then(|xdata| xdata.get_gfid(keys::GFID_REQ)).filter(|gfid| !gfid.is_null());
-                Plan { created_as, ..one(r.parent, &r.name, Some(NewInode::Regular)) }
-            }
+            Request::Create(r) => one(r.parent, &r.name, Some(NewInode::Regular)),
             Request::Mkdir(r) => one(r.parent, &r.name, Some(NewInode::Directory)),
             Request::Mknod(r) => {
                 let regular = matches!(FileType::from_mode(r.mode), Some(FileType::Regular) | None);
