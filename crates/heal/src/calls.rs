@@ -9,7 +9,7 @@ use mortar_client::path;
 use mortar_types::fop::{Lookup, Releasedir};
 use mortar_types::{
     ChildSet, Context, Dict, Errno, Fd, Fop, FopKind, Fops, Gfid, Iatt, LkOwner, Outcome, Pid, Reply, Request,
-    SubvolId, SubvolMap, keys,
+    SubvolId, SubvolMap, Value, keys,
 };
 use mortar_wire::fop::Sequence;
 
@@ -99,6 +99,13 @@ impl<'a> Calls<'a> {
             Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(None),
             Err(failure) => Err(Error::fop(child, FopKind::Lookup, failure.errno)),
         }
+    }
+
+    /// Whether the child lacks an inode because a client has removed it there while another copy was away.
+    pub(super) async fn has_removed(&self, child: SubvolId, gfid: Gfid) -> bool {
+        let asked = Dict::new().with(keys::TOMBSTONE, Value::Int(1));
+        let found = self.call(child, nameless(gfid, Some(asked))).await;
+        found.is_err_and(|failure| failure.xdata.is_some_and(|xdata| xdata.contains(keys::TOMBSTONE)))
     }
 
     /// As [`path::path`], from one child.

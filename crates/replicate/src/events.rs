@@ -142,6 +142,7 @@ impl Connections {
                 return;
             }
             self.unsynced.child_is_told(id);
+            self.children.note_accused(id);
             let now = self.began.elapsed();
             outage.back(id, now + others_tell, now);
             outage.waiting().or(self.children.up())

@@ -52,11 +52,11 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use mortar_client::unbroken::Unbroken;
 use mortar_logic::replicate::outage::Outage;
-use mortar_set::SetLayer;
 use mortar_set::children::Children;
 use mortar_set::locks::Locker;
 use mortar_set::locks::kept::{LockKind, Times};
 use mortar_set::settled::Settled;
+use mortar_set::{Quiet, SetLayer};
 use mortar_types::{
     Abilities, Belief, Context, Errno, Exclusivity, Failure, Fops, Gfid, Outcome, Reply, Request, SubvolId, UpcallSink,
 };
@@ -338,7 +338,7 @@ impl Fops for Replicate {
 
 #[async_trait]
 impl SetLayer for Replicate {
-    async fn quiesce(&self) {
+    async fn quiesce(&self) -> Quiet {
         self.dispatch.fds.drop_spares();
         for inode in self.inodes.all() {
             for kind in [LockKind::Data, LockKind::Metadata, LockKind::Entry] {
@@ -347,7 +347,7 @@ impl SetLayer for Replicate {
                 }
             }
         }
-        self.dispatch.data.unsynced.accusations_done().await;
+        self.dispatch.data.unsynced.accusations_done().await
     }
 
     fn uses(&self, brick: SubvolId) -> bool {

@@ -64,6 +64,8 @@ struct Child {
     /// The name of the child's current disk session; `disk_sessions` counts how often it has changed.
     disk_session: Mutex<Option<DiskSession>>,
     disk_sessions: AtomicU64,
+    /// The disk session has changed, and the child has not been accused of what it may have forgotten.
+    awaits_accusations: AtomicBool,
     reads_pending: AtomicU32,
     /// How long the child takes to answer a read.
     latency: Mutex<Latency>,
@@ -80,6 +82,7 @@ impl Children {
             revocations: AtomicU64::new(0),
             disk_session: Mutex::new(fops.abilities().disk_session),
             disk_sessions: AtomicU64::new(0),
+            awaits_accusations: AtomicBool::new(false),
             reads_pending: AtomicU32::new(0),
             latency: Mutex::default(),
             fops,
@@ -234,6 +237,10 @@ impl Children {
             }
             child.disk_session.lock().clone_from(&same.disk_session.lock());
             child.disk_sessions.store(before.disk_session(id), Ordering::Release);
+            if same.awaits_accusations.load(Ordering::Acquire) {
+                cov_mark::hit!(next_layer_accuses_a_returned_brick);
+                child.awaits_accusations.store(true, Ordering::Release);
+            }
             Some(id)
         })
     }
@@ -246,18 +253,23 @@ impl Children {
         self.all.map(|id, _| children[id].then(|| self.disk_session(id)))
     }
 
-    /// Whether a child that comes back has another session of its disk, and so may have lost unsynced changes. A child that
-    /// reports no sessions, as GlusterFS's bricks, counts as having lost nothing.
+    /// Whether a child that comes back has another session of its disk, and so may have lost unsynced changes. That holds
+    /// until [`Self::note_accused`]. A child that reports no sessions, as GlusterFS's bricks, counts as having lost nothing.
     pub fn may_have_forgotten(&self, id: SubvolId) -> bool {
         let child = &self.all[id];
         let Some(now) = child.fops.abilities().disk_session else { return false };
-        let before = child.disk_session.lock().replace(now);
-        let is_other = before.is_some_and(|before| before != now);
-        if is_other {
+        let mut session = child.disk_session.lock();
+        if session.replace(now).is_some_and(|before| before != now) {
             child.disk_sessions.fetch_add(1, Ordering::AcqRel);
+            child.awaits_accusations.store(true, Ordering::Release);
             *self.power_cut.lock() = Some(Instant::now());
         }
-        is_other
+        child.awaits_accusations.load(Ordering::Acquire)
+    }
+
+    /// Records that a child has been accused of what it may have forgotten.
+    pub fn note_accused(&self, id: SubvolId) {
+        self.all[id].awaits_accusations.store(false, Ordering::Release);
     }
 
     /// Whether a recent power cut may have left a name on one copy only, with no mark and no quorum to say which copy

@@ -10,8 +10,11 @@ pub mod fds;
 pub mod locks;
 pub mod settled;
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use mortar_types::{ChildSet, Fops, Gfid, Outcome, SubvolId};
+use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 use all_children::Replies;
 use locks::kept::{Grant, KeptLock, LockKind};
@@ -51,13 +54,23 @@ pub trait Scheme: Sized + Send + Sync + 'static {
     fn may_believe(&self, replies: &Replies) -> impl Future<Output = Outcome<()>> + Send;
 }
 
+/// While this is held, a layer begins no work for a brick that returns, so that a successor can take over its memory.
+pub struct Quiet(#[expect(dead_code, reason = "only held")] OwnedRwLockReadGuard<()>);
+
+impl Quiet {
+    /// Waits for the work that has write-locked `work`, and holds back the next.
+    pub async fn after(work: &Arc<RwLock<()>>) -> Self {
+        Self(Arc::clone(work).read_owned().await)
+    }
+}
+
 /// The layer over a set of bricks, as graphs, their changes and movers need it. Its name is the domain in which writers
 /// lock a file on every brick.
 #[async_trait]
 pub trait SetLayer: Fops {
     /// Gives back every kept lock and ends the work under it: before unmounting, and whenever nothing may be left on the
     /// bricks. Returns when the bricks have confirmed it or are gone.
-    async fn quiesce(&self);
+    async fn quiesce(&self) -> Quiet;
 
     /// Whether requests go to this brick. One that has come up may have to wait for accusations, or for the others.
     fn uses(&self, brick: SubvolId) -> bool;

@@ -193,6 +193,9 @@ pub const WRITTEN_AT: &str = "mortar.written-at";
 /// On UNLINK: EBUSY instead of removing the last name of an inode, which may hold the only good copy of
 /// its content. A brick that does not know the key removes it.
 pub const KEEP_LAST_NAME: &str = "mortar.keep-last-name";
+/// On UNLINK, RMDIR and RENAME: remember the inode that loses its name. On a LOOKUP by gfid: the failure has the key too
+/// if the inode is remembered.
+pub const TOMBSTONE: &str = "mortar.tombstone";
 /// On UNLINK: EBUSY unless the name leads to this gfid. A brick that does not know the key removes the name.
 pub const ONLY_INODE: &str = "mortar.only-inode";
 

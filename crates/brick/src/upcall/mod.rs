@@ -28,6 +28,7 @@
 //! orphans        changes that are still running when their client is given up
 //! moved_files    tells mounts that an open file has moved to another subvolume
 //! removed_files  asks the store to keep removed files that a client may still open
+//! tombstones     inodes that were removed while another copy was away
 //! ```
 
 mod claims;
@@ -41,6 +42,7 @@ mod removed_files;
 mod silence;
 mod sole;
 mod telling;
+mod tombstones;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -71,6 +73,7 @@ use recalls::{RecallId, Recalls};
 pub use removed_files::BACK_WITHIN;
 pub use sole::RulesChange;
 use sole::{Activity, SoleClient, counts};
+use tombstones::Tombstones;
 
 /// `UP_*` bits (`libglusterfs/src/glusterfs/upcall-utils.h`).
 pub mod flags {
@@ -195,6 +198,7 @@ pub struct PromiseLayer {
     claims: Claims,
     evictions: Evictions,
     orphans: Orphans,
+    tombstones: Tombstones,
     changes: Arc<Changes>,
     started: Instant,
     /// This layer, for tasks that are spawned in the background.
@@ -213,6 +217,7 @@ impl PromiseLayer {
             memory: Mutex::new(ViewerTable::new(options.inodes_max)),
             clients: RwLock::new(BTreeMap::new()),
             recalls: Recalls::default(),
+            tombstones: Tombstones::default(),
             sole: SoleClient::default(),
             claims: Claims::new(options.inodes_max.min(KEPT_MAX)),
             evictions: Evictions::default(),
@@ -300,7 +305,11 @@ impl PromiseLayer {
             return self.look(ctx, request, believes, is_at_work).await;
         }
         let moved = moved_files::leaving(ctx, &request);
+        let buried = if Tombstones::concern(&request) { Box::pin(self.victim(&request)).await } else { None };
         let reply = self.pass(ctx, request).await?;
+        if let Some(gfid) = buried {
+            self.tombstones.leave(gfid);
+        }
         let effects = effects.completed(&reply);
         if is_at_work && let Some(client) = self.clients.read().get(&ctx.client) {
             self.evictions.note(&client.touch, &effects.changes);
@@ -478,6 +487,10 @@ impl Fops for PromiseLayer {
             // A client registers the xattrs that it caches. Changes of all xattrs are reported, so there is nothing to
             // remember.
             Request::Ipc(ipc) if ipc.op == IPC_TARGET_UPCALL => Ok(AckReply { xdata: None }.into()),
+            Request::Lookup(Lookup { gfid, .. }) if Tombstones::concern(&request) => {
+                let found = Box::pin(self.watched(ctx, request, working.is_some())).await;
+                found.map_err(|failure| self.tombstones.explain(gfid, failure))
+            }
             Request::Lk(ref lk) if lk.kind != LockType::Unlock => {
                 self.probing(ctx, self.inner.call(ctx, request)).await
             }

@@ -112,6 +112,7 @@ impl NameHeal<'_> {
         };
         let plan = self.without_lost_contents(plan, &found.seen).await?;
         let plan = self.without_former_name(plan, found).await?;
+        let plan = self.without_removed_inode(plan, &found.seen).await;
         Ok(if plan.is_nothing() { Decided::Right } else { Decided::Heal(plan) })
     }
 
@@ -208,6 +209,25 @@ impl NameHeal<'_> {
             cov_mark::hit!(former_name_goes_although_a_copy_lacks_the_file);
         }
         Ok(NamePlan { delete: all.minus(plan.create), ..NamePlan::default() })
+    }
+
+    /// Changes the plan to a removal if the other copies have removed the inode, under a name from before a rename that
+    /// a power cut has taken from them.
+    async fn without_removed_inode(&self, plan: NamePlan, seen: &SubvolMap<NameOnChild>) -> NamePlan {
+        let all = self.session.set.all();
+        let holders = all.minus(plan.create);
+        let Some(NameOnChild::Present { gfid, .. }) = plan.from.map(|from| seen[from]) else { return plan };
+        let only_creates = plan.delete.is_empty() && plan.assign.is_empty();
+        if !self.direction.is_among_equals(all) || !only_creates || holders.len() > plan.create.len() {
+            return plan;
+        }
+        for child in plan.create.iter() {
+            if !self.session.has_removed(child, gfid).await {
+                return plan;
+            }
+        }
+        cov_mark::hit!(removed_inode_does_not_return_under_another_name);
+        NamePlan { delete: holders, ..NamePlan::default() }
     }
 
     /// The plan for a name that leads to two inodes: by the set's policy, or for the newer inode where only a power cut

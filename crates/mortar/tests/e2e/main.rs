@@ -44,4 +44,5 @@ mod status;
 mod stored;
 mod stress;
 mod switch;
+mod tombstones;
 mod witness;

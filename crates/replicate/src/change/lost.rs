@@ -192,6 +192,14 @@ impl Losses {
         }
     }
 
+    /// The inode has been changed without the absent copy that may have its lost changes. That copy is now accused.
+    pub(crate) fn note_changed(&self, gfid: Gfid) {
+        if let Some(record) = self.records.lock().get_mut(&gfid).filter(|record| record.loss.is_of_inode) {
+            cov_mark::hit!(later_change_makes_a_loss_final);
+            record.loss.is_everywhere = true;
+        }
+    }
+
     /// The name was found right, or has been changed again.
     pub(crate) fn forget_name(&self, dir: Gfid, name: &Bytes) {
         if let Some(names) = self.records.lock().get_mut(&dir).and_then(|record| record.loss.names.as_mut()) {

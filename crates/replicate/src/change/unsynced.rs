@@ -256,7 +256,7 @@ pub(crate) struct Unsynced {
     mender: Mender,
     /// Write-locked while a returned child is being accused. During that time, the changes taken out of `memory` are
     /// recorded nowhere else, so syncs must wait.
-    accusing: tokio::sync::RwLock<()>,
+    accusing: Arc<tokio::sync::RwLock<()>>,
     /// Whether the bricks' indexes list the names that a copy missed (`granular-entry-heal`).
     names_are_indexed: bool,
 }
@@ -278,6 +278,9 @@ impl Unsynced {
     pub(crate) async fn note(&self, gfid: Gfid, what: ChangedAspect<'_>, done: ChildSet, asked: &SubvolMap<u64>) {
         if done.is_empty() {
             return;
+        }
+        if !matches!(what, ChangedAspect::Name(_)) {
+            self.losses.note_changed(gfid);
         }
         self.memory.note(gfid, what, asked.map(|id, session| done[id].then_some(*session)));
         // A brick that has since lost its power and come back may have been accused before this change was noted.

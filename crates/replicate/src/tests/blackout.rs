@@ -105,23 +105,59 @@ async fn the_sync_of_a_directory_waits_a_while_for_the_only_copy_that_made_a_cha
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_loss_is_reported_although_a_later_write_survives_another_power_cut() {
+    let volume = Volume::new(3);
+    let client = volume.client();
+    let file = client.file("a").await;
+    client.fsync(file).await.unwrap();
+    client.write(file, 0, "lost").await.unwrap();
+    client.layer.quiesce().await;
+    volume.bricks[2].set_up(false);
+    lose_power(&volume, &[0, 1]).await;
+    client.write(file, 4, "kept").await.unwrap();
+    client.layer.quiesce().await;
+    lose_power(&volume, &[1]).await;
+    assert_eq!(errno(client.fsync(file).await), Some(Errno::EIO));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_create_that_only_opens_a_file_does_not_vouch_for_an_absent_copy() {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let file = client.file("a").await;
+    client.write(file, 0, "unsynced").await.unwrap();
+    client.layer.quiesce().await;
+    volume.bricks[1].set_up(false);
+    client.create(Gfid::ROOT, "a").await.unwrap();
+    lose_power(&volume, &[1]).await;
+    assert!(volume.counters(0, &["a"], PENDING[1]).starts_with("00000001"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_loss_is_reported_after_a_change_of_the_graph() {
-    for is_lost_before in [true, false] {
+    for power_cut in ["before", "while the old layer is quiet", "after"] {
         let volume = Volume::new(2);
         let old = volume.client();
         let file = old.file("a").await;
         old.write(file, 0, "lost").await.unwrap();
         old.layer.quiesce().await;
-        if is_lost_before {
+        if power_cut == "before" {
+            lose_power(&volume, &[0, 1]).await;
+        }
+        let quiet = old.layer.quiesce().await;
+        if power_cut == "while the old layer is quiet" {
             lose_power(&volume, &[0, 1]).await;
         }
         let connections = old.layer.children.ids().map(|id| Arc::clone(old.layer.children.get(id))).collect();
         let layer = Replicate::replacing(Some(&old.layer), old.layer.options().clone(), connections);
         let new = Client { fops: Arc::clone(&layer) as Arc<dyn Fops>, layer, ctx: Context::default() };
-        if !is_lost_before {
+        drop(quiet);
+        if power_cut == "after" {
             lose_power(&volume, &[0, 1]).await;
         }
-        assert_eq!(errno(new.fsync((file.0, new.open(file.0, 2).await.unwrap())).await), Some(Errno::EIO));
+        tokio::time::sleep(2 * crate::OTHERS_TELL).await;
+        let fd = new.open(file.0, 2).await.unwrap();
+        assert_eq!(errno(new.fsync((file.0, fd)).await), Some(Errno::EIO), "{power_cut}");
     }
 }
 

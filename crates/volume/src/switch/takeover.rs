@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
+use mortar_set::Quiet;
 use mortar_types::fop::Lk;
 use mortar_types::{Context, Fd, Fops, Moment, Outcome, Upcall};
 use mortar_wire::volfile::Volfile;
@@ -105,8 +106,9 @@ impl SwitchCore {
         limit: Duration,
     ) -> Result<Graph, GraphError> {
         debug_assert!(self.gate.is_closed(), "the graph changes only behind the closed gate");
-        join_all(plan.replaced(before).map(|set| quiesce(set, limit))).await;
+        let quiet = join_all(plan.replaced(before).map(|set| quiesce(set, limit))).await;
         let after = plan.finish(Some(before))?;
+        drop(quiet);
         // The open files may need a heal before new bricks can open them.
         let is_new = |set: &&BrickSet| !before.sets().iter().any(|old| Arc::ptr_eq(&old.layer, &set.layer));
         heal(&after.sets().iter().filter(is_new).cloned().collect::<Vec<_>>());
@@ -151,8 +153,10 @@ impl SwitchCore {
 
 /// Releases the kept locks of a set. A brick that does not reply holds them until the connection ends, as it
 /// does for a dead client.
-pub(super) async fn quiesce(set: &BrickSet, limit: Duration) {
-    if tokio::time::timeout(limit, set.layer.quiesce()).await.is_err() {
+pub(super) async fn quiesce(set: &BrickSet, limit: Duration) -> Option<Quiet> {
+    let quiet = tokio::time::timeout(limit, set.layer.quiesce()).await.ok();
+    if quiet.is_none() {
         tracing::warn!(set = %set.section.name, "a brick does not take kept locks back");
     }
+    quiet
 }

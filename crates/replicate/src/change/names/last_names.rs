@@ -27,6 +27,8 @@ pub(crate) struct LastNames {
     pub(crate) hints: Arc<Hints>,
     pub(crate) changelogs: Arc<Changelogs>,
     pub(crate) locks: Arc<KeptLocks>,
+    /// The pool fences a copy that is left out.
+    pub(crate) is_witnessed: bool,
 }
 
 impl LastNames {
@@ -45,6 +47,15 @@ impl LastNames {
         let gfid = if let Request::Link(link) = request { Some(link.gfid) } else { removed.map(|hint| hint.gfid) };
         if let Some(inode) = gfid.and_then(|gfid| self.inodes.peek(gfid)) {
             inode.forget();
+        }
+    }
+
+    /// Has `targets` remember the inode that they remove, if the other copies cannot go on using it meanwhile.
+    pub(crate) fn ask_tombstone(&self, request: &mut Request, targets: ChildSet) {
+        let children = &self.changelogs.children;
+        let others = children.everybody().minus(targets);
+        if super::takes_away(request) && !others.is_empty() && (self.is_witnessed || !children.is_quorum(others)) {
+            request.xdata_mut().get_or_insert_default().set(keys::TOMBSTONE, Value::Int(1));
         }
     }
 

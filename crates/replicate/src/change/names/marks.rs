@@ -180,7 +180,7 @@ impl NameMarks {
             }
             Mark::Accuse(missed) => {
                 // An absent copy has missed nothing of a file that was only opened, and may be its only good one.
-                let made = new_gfid(replies, verdict).filter(|gfid| plan.created_as.is_none_or(|own| own == *gfid));
+                let made = new_gfid(replies, verdict).filter(|gfid| plan.has_made(*gfid));
                 if let (Some(kind), Some(gfid)) = (plan.makes, made) {
                     let pending = verdict::new_inode_accusations(*missed, replies.len(), kind);
                     self.changelogs.mark_with(gfid, verdict.done, &pending, Changelog::CLEAN, None).await;

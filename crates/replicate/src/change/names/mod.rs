@@ -135,6 +135,7 @@ impl NameChanges {
                 hints: Arc::clone(hints),
                 changelogs,
                 locks: Arc::clone(locks),
+                is_witnessed: options.witness,
             },
             informed: Informed { children: Arc::clone(&children), copies: Arc::clone(&copies) },
             rights: InheritedRights { children: Arc::clone(&children), copies: Arc::clone(&copies) },
@@ -328,6 +329,7 @@ impl NameChanges {
         }
         let removed = self.last_names.removed(&request);
         ask_names(&mut request, removed);
+        self.last_names.ask_tombstone(&mut request, targets);
         let sent_along = send_first_contents(&mut request, self.children.takes_compounds(targets));
         // A file that is created with its contents is usually complete. A later write takes the data lock itself.
         let mut bundle = if sent_along.is_some() {
@@ -474,7 +476,7 @@ impl NameChanges {
             self.unsynced.note(*parent, ChangedAspect::Name(name), verdict.done, sessions).await;
         }
         if makes_inode(request)
-            && let Some(gfid) = new_gfid(replies, verdict)
+            && let Some(gfid) = new_gfid(replies, verdict).filter(|gfid| plan.has_made(*gfid))
         {
             // A copy that has forgotten the new inode must not be taken for one that has seen it removed.
             let what =

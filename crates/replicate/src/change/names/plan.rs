@@ -23,11 +23,16 @@ pub(crate) struct Plan {
     pub(super) victims: Vec<Gfid>,
     /// The kind of inode that it makes.
     pub(super) makes: Option<NewInode>,
-    /// The gfid that a CREATE asks for. If another one is answered, the file was there, and is only opened.
-    pub(super) created_as: Option<Gfid>,
+    /// The gfid that a CREATE asks for.
+    created_as: Option<Gfid>,
 }
 
 impl Plan {
+    /// Whether the inode that the bricks have answered is the change's own, and not a file that a CREATE has only opened.
+    pub(super) fn has_made(&self, answered: Gfid) -> bool {
+        self.created_as.is_none_or(|asked| asked == answered)
+    }
+
     /// What the change locks, in the one order of gates and locks: by gfid, whole directories first
     /// (`afr/afr-lk-common.c`).
     fn gates(&self) -> Vec<(Gfid, Name)> {

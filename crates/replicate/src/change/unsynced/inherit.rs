@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use mortar_logic::replicate::unsynced::{InodeChanges, Sessions};
+use mortar_set::Quiet;
 use mortar_types::{SubvolId, SubvolMap};
 
 use super::Unsynced;
 
 impl Unsynced {
     /// Waits until a child that has returned is accused. Until then, the memory lacks the changes in question.
-    pub(crate) async fn accusations_done(&self) {
-        drop(self.accusing.read().await);
+    pub(crate) async fn accusations_done(&self) -> Quiet {
+        Quiet::after(&self.accusing).await
     }
 
     /// Takes over what the layer that this one replaces remembers of the children that both have.
