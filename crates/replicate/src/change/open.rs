@@ -8,7 +8,7 @@ use mortar_set::locks::gate::Range;
 use mortar_set::locks::kept::LockKind;
 use mortar_types::fop::{Fsyncdir, Open, OpenReply, Truncate};
 use mortar_types::open_flags::{O_ACCMODE, O_TRUNC, O_WRONLY};
-use mortar_types::{Context, Errno, Gfid, Outcome, Reply, Request};
+use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply, Request};
 
 use super::data::{Change, DataChanges};
 use super::unsynced::Unsynced;
@@ -53,7 +53,11 @@ impl Opens {
         }
         request.flags &= !O_TRUNC;
         let replies = self.children.broadcast(ctx, up, &request.into()).await;
+        let is_missing_somewhere = !mortar_set::locks::gone(&replies).is_empty();
         let reply = self.fds.opened(ctx, Arc::clone(&inode), flags, false, replies)?;
+        if is_missing_somewhere && !ctx.pid.is_internal() {
+            Box::pin(self.close_if_removed(ctx, &inode, reply.fd)).await?;
+        }
         if is_shared {
             self.fds.keep_spare(reply.fd);
         }
@@ -74,6 +78,19 @@ impl Opens {
             }
         }
         Ok(reply.into())
+    }
+
+    /// Fails with ESTALE if only copies that have missed the file's removal have opened it. The kernel then looks the
+    /// name up again, which it would not do for a read.
+    async fn close_if_removed(&self, ctx: &Context, inode: &Arc<Inode>, fd: Fd) -> Outcome<()> {
+        match self.copies.refresh(ctx, inode, self.fds.get(fd)?.as_ref()).await {
+            Err(failure) if failure.errno == Errno::ESTALE => {
+                cov_mark::hit!(stale_copy_alone_opens_no_removed_file);
+                self.fds.release(fd);
+                Err(failure)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Requests the data lock in parallel with a write-only OPEN, because the write will need it. No task waits for the

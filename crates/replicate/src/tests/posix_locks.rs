@@ -65,6 +65,17 @@ async fn a_downgrade_succeeds_although_a_child_that_has_come_back_refuses_it() {
     assert_eq!(lock(&two, other, LockType::Write).await, Err(Errno::EAGAIN));
 }
 
+/// A new brick may get the file from the heal, so ENOENT would not be the truth.
+#[tokio::test(start_paused = true)]
+async fn a_lock_waits_for_an_absent_copy_if_another_lacks_the_file() {
+    let volume = Volume::new(3);
+    let [(one, file), _] = pair(&volume).await;
+    volume.bricks[2].set_up(false);
+    volume.bricks[1]
+        .set_plan(|call| if call.request.kind() == FopKind::Lk { Fault::Fail(Errno::ENOENT) } else { Fault::None });
+    assert_eq!(lock(&one, file, LockType::Write).await, Err(Errno::ENOTCONN));
+}
+
 /// The unlock must work without a quorum, or the lock would stay on the children that are up.
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_a_lock_can_be_given_back() {

@@ -22,6 +22,21 @@ async fn a_removed_file_is_not_found_by_its_gfid_where_a_brick_has_missed_that()
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_removed_file_is_not_opened_where_a_brick_has_missed_that() {
+    cov_mark::check!(stale_copy_alone_opens_no_removed_file);
+    let volume = Volume::new(2);
+    let (client, other) = (volume.client(), volume.client());
+    let file = client.file("a").await;
+    client.release(file).await;
+    client.layer.quiesce().await;
+    volume.bricks[1].set_up(false);
+    client.unlink(Gfid::ROOT, "a").await.unwrap();
+    client.layer.quiesce().await;
+    volume.bricks[1].set_up(true);
+    assert_eq!(other.open(file.0, 0).await.unwrap_err().errno, Errno::ESTALE);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_name_that_a_brick_has_missed_is_counted_although_the_file_has_changed_since() {
     for preferred in 0..2 {
         let volume = Volume::new(2);
