@@ -73,13 +73,26 @@ pub(crate) fn wake(layer: &Arc<Layer>) {
     layer.sweeper.wanted.notify_one();
 }
 
+/// What a sweep has left to do.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Left {
+    Nothing,
+    /// A base is open, or a request has failed.
+    Later,
+    /// Another client has asked for a marker's lock. If both did at the same moment, neither may have got it.
+    Contended,
+}
+
 async fn run(layer: Weak<Layer>, wanted: Arc<Notify>) {
-    let mut pause = PAUSE_FIRST;
+    let (mut pause, mut before) = (PAUSE_FIRST, Left::Nothing);
     loop {
         let Some(layer) = layer.upgrade() else { return };
-        let is_done = sweep(&layer).await;
+        let left = sweep(&layer).await;
         drop(layer);
-        if is_done {
+        if std::mem::replace(&mut before, left) < left {
+            pause = PAUSE_FIRST;
+        }
+        if left == Left::Nothing {
             wanted.notified().await;
         } else if tokio::time::timeout(pause, wanted.notified()).await.is_err() {
             pause = (pause * 2).min(PAUSE_LONGEST);
@@ -89,47 +102,44 @@ async fn run(layer: Weak<Layer>, wanted: Arc<Notify>) {
     }
 }
 
-/// Returns whether nothing is left to do.
-async fn sweep(layer: &Layer) -> bool {
+async fn sweep(layer: &Layer) -> Left {
     let root = &Context::default();
-    let mut is_done = true;
+    let mut left = Left::Nothing;
     let unmarked: Vec<Marker> = layer.sweeper.unmarked.lock().values().copied().collect();
     for marker in unmarked {
         if remove_pieces(layer, root, marker).await == Ok(true) {
             layer.sweeper.unmarked.lock().remove(&marker.base);
         } else {
-            is_done = false;
+            left = Left::Later;
         }
     }
-    let Ok(bases) = markers::list(layer, root).await else { return false };
+    let Ok(bases) = markers::list(layer, root).await else { return Left::Later };
     for base in bases {
-        is_done &= sweep_marked(layer, root, base).await.unwrap_or_else(|failure| {
+        left = left.max(sweep_marked(layer, root, base).await.unwrap_or_else(|failure| {
             tracing::info!(gfid = %base, %failure, "the pieces of a removed file stay for now");
-            false
-        });
+            Left::Later
+        }));
     }
-    is_done
+    left
 }
 
-/// Returns whether the marker is dealt with.
-async fn sweep_marked(layer: &Layer, root: &Context, base: Gfid) -> Outcome<bool> {
+async fn sweep_marked(layer: &Layer, root: &Context, base: Gfid) -> Outcome<Left> {
     // Asked before the lock as well. That makes a client with a claim of the base send its changes, which may need
     // the lock.
     if fate(layer, root, base).await? == Fate::Open {
-        return Ok(false);
+        return Ok(Left::Later);
     }
     layer.directories.ensure(root, Directory::Markers).await?;
     let lock = match HeldLock::of_marker(layer, root, base, EntrylkCmd::LockNonBlocking).await {
-        Err(failure) if failure.errno == Errno::EAGAIN => return Ok(false),
+        Err(failure) if failure.errno == Errno::EAGAIN => return Ok(Left::Contended),
         lock => lock?,
     };
     let swept = async {
-        let Some(marker) = markers::read(layer, root, base).await? else { return Ok(true) };
-        let is_done = remove_pieces(layer, root, marker).await?;
-        if is_done {
-            markers::remove(layer, root, base).await?;
+        let Some(marker) = markers::read(layer, root, base).await? else { return Ok(Left::Nothing) };
+        if !remove_pieces(layer, root, marker).await? {
+            return Ok(Left::Later);
         }
-        Ok(is_done)
+        markers::remove(layer, root, base).await.map(|()| Left::Nothing)
     };
     let swept = swept.await;
     lock.unlock().await;

@@ -200,5 +200,28 @@ fn a_link_file_that_is_being_healed_does_not_pass_for_the_mail() {
 #[test]
 fn a_create_that_opens_the_log_neither_splits_it_nor_reads_a_stale_copy() {
     cov_mark::check!(create_opens_a_file_that_was_there);
-    check([105_220, 110_537]);
+    check([105_220, 110_537, 130_216]);
+}
+
+#[test]
+fn a_brick_that_returns_from_a_power_cut_during_a_change_of_the_graph_is_not_read() {
+    cov_mark::check!(next_layer_accuses_a_returned_brick);
+    check([122_907]);
+}
+
+#[test]
+fn a_second_power_cut_does_not_take_the_report_of_a_loss_back() {
+    cov_mark::check!(later_change_makes_a_loss_final);
+    check([129_883]);
+}
+
+#[test]
+fn a_removed_tree_does_not_return_by_a_rename_that_only_the_absent_copy_has_kept() {
+    cov_mark::check!(removed_inode_does_not_return_under_another_name);
+    check([124_878]);
+}
+
+#[test]
+fn two_sweeps_that_meet_at_a_marker_try_again_soon() {
+    check([130_898]);
 }
