@@ -284,7 +284,10 @@ impl<'a> Move<'a> {
         if there.stat.gfid != self.file().gfid {
             return Err(Error::OtherFile { subvolume: subvolume() });
         }
-        if !there.is_link() {
+        if self.has_come_from(&there, look) {
+            cov_mark::hit!(source_of_an_earlier_move_becomes_the_target);
+            self.set_mode(target, linkto::MODE).await?;
+        } else if !there.is_link() {
             return Err(Error::TwoFiles { subvolume: subvolume() });
         }
         if there.stat.nlink > 1 {

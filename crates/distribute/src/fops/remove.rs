@@ -112,10 +112,20 @@ impl Removals {
         let lookup = Lookup { parent, name: name.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
         let looks = futures::future::join(cached.fop(&root, lookup.clone()), hashed.fop(&root, lookup));
         let (data, pointer) = looks.await;
-        if data?.stat.gfid != gfid {
+        let data = data?.stat;
+        if data.gfid != gfid {
             return Err(Errno::ENOENT.into());
         }
+        let is_old_source = |stat: &Iatt| {
+            stat.gfid == gfid && linkto::phase(stat) == Phase::Copying && linkto::phase(&data) == Phase::Resting
+        };
         let pointed = match pointer {
+            // A power cut has undone the last steps of the move, and the name has come to hash to its source again.
+            Ok(source) if is_old_source(&source.stat) => {
+                let removed = self.unlink_at(ctx, cached, request).await?;
+                remove_copies(&root, &dir, &(parent, name.clone()), &source.stat, &self.old_sources).await?;
+                return Ok(removed);
+            }
             Ok(reply) if reply.stat.gfid == gfid && linkto::target(&reply.stat, reply.xdata.as_ref()).is_some() => true,
             // The name leads to another file now.
             Ok(_) => return Err(Errno::ENOENT.into()),

@@ -29,6 +29,18 @@ async fn a_removed_file_does_not_come_back_from_a_move_that_was_cut_off() {
     assert_eq!(volume.where_is("d/f"), (vec![], vec![]));
 }
 
+#[tokio::test]
+async fn a_file_is_removed_although_its_name_hashes_to_the_source_of_a_move_that_was_cut_off() {
+    let Some((volume, client, mover, fd)) = start().await else { return };
+    client.release((mover.gfid, fd)).await;
+    mover.copy_and_die("f").await;
+    let other = volume.client();
+    other.lookup(ROOT, "d").await.unwrap();
+    other.lookup(mover.dir, "f").await.unwrap();
+    other.unlink(mover.dir, "f").await.unwrap();
+    assert_eq!(volume.where_is("d/f"), (vec![], vec![]));
+}
+
 /// A client that renames the file at the target may not know that the source still has the old name.
 #[tokio::test]
 async fn a_name_that_a_cut_off_move_left_is_not_found_when_the_file_has_another_by_now() {

@@ -115,6 +115,13 @@ impl Move<'_> {
         self.unlink_link(self.source()).await
     }
 
+    /// Whether `there` is the source of the move that has brought the file here. A power cut can undo its last steps on
+    /// some bricks, while a listing shows the link file of the others.
+    pub(super) fn has_come_from(&self, there: &FileState, look: &FileState) -> bool {
+        let is_source = there.is_leaving() && there.points_to.as_deref() == Some(self.source().name());
+        is_source && !look.is_leaving() && there.stat.nlink == 1
+    }
+
     /// Adds the file's name to a link file that the target has under other names only, because a client died during a
     /// rename. Returns the state of that link file.
     pub(super) async fn adopt_link(&self) -> Result<FileState, Error> {

@@ -66,6 +66,20 @@ async fn a_create_that_only_opens_a_file_believes_no_stale_copy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_copy_keeps_a_new_file_after_enospc() {
+    for (third, errno) in [(Fault::None, Errno::ENOSPC), (Fault::Die, Errno::ENOTCONN)] {
+        let volume = Volume::new(3);
+        let client = volume.client();
+        for (brick, fault) in volume.bricks.iter().zip([Fault::Fail(Errno::ENOSPC), Fault::Fail(Errno::ENOSPC), third])
+        {
+            brick.set_plan(move |call| if call.request.kind() == FopKind::Create { fault } else { Fault::None });
+        }
+        assert_eq!(client.create(Gfid::ROOT, "a").await.unwrap_err().errno, errno);
+        assert!(errno != Errno::ENOSPC || volume.bricks[2].at(&["a"]).is_none());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_burst_of_writes_counts_once() {
     let (volume, client, file) = degraded(async |client| client.file("a").await).await;
     for at in 0..5 {

@@ -452,6 +452,24 @@ async fn the_last_name_on_a_copy_that_missed_another_one_keeps_the_contents() {
     assert!(volume.bricks[0].node(gfid).is_some());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_link_that_only_the_arbiter_makes_gets_the_refusal_of_the_good_copy() {
+    let volume = Volume::new(3);
+    let client = volume.client_with(|options| options.arbiter_count = 1);
+    volume.bricks[1].set_up(false);
+    let (own, _) = client.file("own").await;
+    client.layer.quiesce().await;
+    volume.bricks[1].set_up(true);
+    volume.bricks[2].set_up(false);
+    client.file("lock").await;
+    client.layer.quiesce().await;
+    volume.bricks[2].set_up(true);
+    volume.bricks[1]
+        .set_plan(|call| if call.request.kind() == FopKind::Link { Fault::Fail(Errno::ESTALE) } else { Fault::None });
+    assert_eq!(client.link(own, Gfid::ROOT, "lock").await.unwrap_err().errno, Errno::EEXIST);
+    assert!(volume.bricks[2].at(&["lock"]).is_none());
+}
+
 /// Two replicas and an arbiter; the second one misses that the open file `a` gets another name, `d/l`, and is back.
 async fn linked_while_away() -> (Volume, Client, (Gfid, Fd)) {
     let volume = Volume::new(3);

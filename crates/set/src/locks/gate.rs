@@ -88,6 +88,21 @@ pub struct Pass<C: Claim> {
     id: u64,
 }
 
+/// A place in the queue.
+enum Turn<C: Claim> {
+    Now(Pass<C>),
+    Later(oneshot::Receiver<Pass<C>>),
+}
+
+impl<C: Claim> Turn<C> {
+    async fn pass(self) -> Pass<C> {
+        match self {
+            Self::Now(pass) => pass,
+            Self::Later(waiting) => waiting.await.expect("the gate wakes everybody that it queued"),
+        }
+    }
+}
+
 impl<C: Claim> Gate<C> {
     pub fn new() -> Arc<Self> {
         Arc::new(Self {
@@ -96,21 +111,36 @@ impl<C: Claim> Gate<C> {
     }
 
     pub async fn enter(self: &Arc<Self>, claim: C) -> Pass<C> {
-        let waiting = {
+        let turn = self.queue_up(&mut self.queue.lock(), claim);
+        turn.pass().await
+    }
+
+    /// Enters with several disjoint claims. Nobody queues between them: that one could wait for the first, while the
+    /// second waits behind it.
+    pub async fn enter_together(self: &Arc<Self>, claims: impl Iterator<Item = C>) -> Vec<Pass<C>> {
+        let turns: Vec<Turn<C>> = {
             let mut queue = self.queue.lock();
-            let id = queue.next_id;
-            queue.next_id += 1;
-            let blocked = queue.inside.iter().any(|(_, other)| other.overlaps(&claim))
-                || queue.waiting.iter().any(|(_, other, _)| other.overlaps(&claim));
-            if !blocked {
-                queue.admit(id, claim);
-                return Pass { gate: Arc::clone(self), id };
-            }
-            let (wake, waiting) = oneshot::channel();
-            queue.waiting.push_back((id, claim, wake));
-            waiting
+            claims.map(|claim| self.queue_up(&mut queue, claim)).collect()
         };
-        waiting.await.expect("the gate wakes everybody that it queued")
+        let mut passes = Vec::with_capacity(turns.len());
+        for turn in turns {
+            passes.push(turn.pass().await);
+        }
+        passes
+    }
+
+    fn queue_up(self: &Arc<Self>, queue: &mut Queue<C>, claim: C) -> Turn<C> {
+        let id = queue.next_id;
+        queue.next_id += 1;
+        let blocked = queue.inside.iter().any(|(_, other)| other.overlaps(&claim))
+            || queue.waiting.iter().any(|(_, other, _)| other.overlaps(&claim));
+        if !blocked {
+            queue.admit(id, claim);
+            return Turn::Now(Pass { gate: Arc::clone(self), id });
+        }
+        let (wake, waiting) = oneshot::channel();
+        queue.waiting.push_back((id, claim, wake));
+        Turn::Later(waiting)
     }
 
     #[cfg(test)]
@@ -181,6 +211,18 @@ mod tests {
         drop(first);
         assert!(second.as_mut().now_or_never().is_none(), "its end lies in the other range");
         assert!(third.as_mut().now_or_never().is_none(), "must not overtake the second");
+    }
+
+    #[tokio::test]
+    async fn a_removal_of_the_directory_does_not_get_between_the_names_of_a_rename() {
+        let gate = Gate::new();
+        let earlier = gate.enter(Name::All).await;
+        let mut rename = Box::pin(gate.enter_together(["a", "b"].into_iter().map(|name| Name::One(name.into()))));
+        let mut rmdir = Box::pin(gate.enter(Name::All));
+        assert!(rename.as_mut().now_or_never().is_none() && rmdir.as_mut().now_or_never().is_none());
+        drop(earlier);
+        assert_eq!(rename.now_or_never().map(|passes| passes.len()), Some(2));
+        assert!(rmdir.now_or_never().is_some());
     }
 
     #[tokio::test]

@@ -89,9 +89,11 @@ async fn run(layer: Weak<Layer>, wanted: Arc<Notify>) {
         let Some(layer) = layer.upgrade() else { return };
         let left = sweep(&layer).await;
         drop(layer);
-        if std::mem::replace(&mut before, left) < left {
+        if before == Left::Later && left == Left::Contended {
+            cov_mark::hit!(contended_sweep_is_repeated_soon);
             pause = PAUSE_FIRST;
         }
+        before = left;
         if left == Left::Nothing {
             wanted.notified().await;
         } else if tokio::time::timeout(pause, wanted.notified()).await.is_err() {

@@ -223,5 +223,24 @@ fn a_removed_tree_does_not_return_by_a_rename_that_only_the_absent_copy_has_kept
 
 #[test]
 fn two_sweeps_that_meet_at_a_marker_try_again_soon() {
+    cov_mark::check!(contended_sweep_is_repeated_soon);
     check([130_898]);
+}
+
+#[test]
+fn a_file_without_room_is_made_on_one_replica_set_only() {
+    cov_mark::check!(file_without_room_is_taken_back);
+    check([140_292, 142_578]);
+}
+
+#[test]
+fn a_file_moves_back_to_the_source_that_a_power_cut_has_left() {
+    cov_mark::check!(source_of_an_earlier_move_becomes_the_target);
+    check([141_025]);
+}
+
+#[test]
+fn a_create_is_not_refused_if_its_name_stays() {
+    cov_mark::check!(refused_name_cannot_be_taken_back);
+    check([131_996, 145_081]);
 }

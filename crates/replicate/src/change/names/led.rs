@@ -27,10 +27,7 @@ impl NameChanges {
         places.sort();
         places.dedup();
         let directories: Vec<_> = places.iter().map(|(parent, _)| self.inodes.get(*parent)).collect();
-        let mut order = Vec::with_capacity(places.len());
-        for (directory, (_, name)) in directories.iter().zip(&places) {
-            order.push(directory.names.enter(name.clone()).await);
-        }
+        let _order = self.enter(&places).await;
         let sessions = self.children.disk_sessions();
         let outcome = self.leads.change_names(ctx, request).await?;
         stay_if_shared(&outcome, directories.iter().map(|directory| &directory.entry));

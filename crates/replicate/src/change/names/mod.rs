@@ -379,7 +379,13 @@ impl NameChanges {
         {
             verdict.mark = Mark::Clean;
         }
-        let verdict = self.marks.changelogs.fences.confirm(verdict, &replies, ChildSet::NONE).await;
+        let mut verdict = self.marks.changelogs.fences.confirm(verdict, &replies, ChildSet::NONE).await;
+        if verdict.answer == Answer::Error(Errno::ENOSPC)
+            && makes_inode(&request)
+            && !matches!(request, Request::Mkdir(_))
+        {
+            verdict.answer = Answer::Error(Box::pin(self.undo.take_back_unplaced(ctx, &request, &replies)).await);
+        }
         let removed = removed.or_else(|| told_removed(&replies));
         if verdict.done != self.children.everybody() {
             self.last_names.doubt_link_count(&request, removed);
@@ -390,7 +396,7 @@ impl NameChanges {
         if verdict.mark != Mark::StayDirty {
             self.note_unsynced(&request, plan, &verdict, &replies, &sessions).await;
         }
-        let was_there = was_there(&request, &verdict, &replies);
+        let was_there = was_there(&request, verdict.done, &replies);
         self.note_names(&request, &verdict, &replies, was_there);
         self.note_removed_name(&request, begun, &verdict, &replies);
         let right = self.rights.accuse_wrong(parent, &verdict, &replies).await?;
@@ -429,7 +435,12 @@ impl NameChanges {
         } else {
             self.marks.doubt_refused(plan, refusal, begun.dirty_marks(), replies).await?;
         }
-        self.undo.take_back_refused(ctx, request, replies, refusal.strayed).await;
+        let taken_back = self.undo.take_back_refused(ctx, request, replies, refusal.strayed).await;
+        if !refusal.is_certain && taken_back != refusal.strayed {
+            // No copy is accused, so lookups may find the name that was to be refused.
+            cov_mark::hit!(refused_name_cannot_be_taken_back);
+            return Err(Errno::EIO.into());
+        }
         Ok(())
     }
 

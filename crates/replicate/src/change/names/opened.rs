@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use mortar_logic::replicate::verdict::Verdict;
 use mortar_set::all_children::Replies;
 use mortar_types::fop::{CreateReply, Release, Stat};
-use mortar_types::{Context, Errno, Fd, Gfid, Iatt, Outcome, Reply, Request, SubvolMap, keys};
+use mortar_types::{ChildSet, Context, Errno, Fd, Gfid, Iatt, Outcome, Reply, Request, SubvolMap, keys};
 
 use crate::read::Reader;
 use crate::scheme::Fds;
@@ -18,9 +17,9 @@ pub(super) fn created_as(request: &Request) -> Option<Gfid> {
 
 /// Whether a CREATE has opened a file that has a past, so that its success does not tell which copies are good. Another
 /// client has made the file, or has written to it since an earlier attempt of this request.
-pub(super) fn was_there(request: &Request, verdict: &Verdict, replies: &Replies) -> bool {
+pub(super) fn was_there(request: &Request, done: ChildSet, replies: &Replies) -> bool {
     let has_past = |stat: &Iatt| Some(stat.gfid) != created_as(request) || stat.size > 0;
-    verdict.done.iter().any(|id| matches!(&replies[id], Some(Ok(Reply::CreateReply(reply))) if has_past(&reply.stat)))
+    done.iter().any(|id| matches!(&replies[id], Some(Ok(Reply::CreateReply(reply))) if has_past(&reply.stat)))
 }
 
 /// Takes the attributes of a file that was there from a good copy. Closes the file if there is none.

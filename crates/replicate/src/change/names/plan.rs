@@ -65,10 +65,7 @@ impl NameChanges {
         let mut plans = 1;
         loop {
             let gates = plan.gates();
-            let mut order = Vec::with_capacity(gates.len());
-            for (gfid, name) in &gates {
-                order.push(self.inodes.get(*gfid).names.enter(name.clone()).await);
-            }
+            let order = self.enter(&gates).await;
             if !self.moves_directory(request) {
                 return Ok(NamesInOrder { plan, gates, order, moves: None });
             }
@@ -80,6 +77,16 @@ impl NameChanges {
             }
             (plan, plans) = (newer, plans + 1);
         }
+    }
+
+    /// Passes the gates of this client, which must be sorted.
+    pub(super) async fn enter(&self, gates: &[(Gfid, Name)]) -> Vec<Pass<Name>> {
+        let mut order = Vec::with_capacity(gates.len());
+        for names in gates.chunk_by(|one, next| one.0 == next.0) {
+            let directory = self.inodes.get(names[0].0);
+            order.extend(directory.names.enter_together(names.iter().map(name_of)).await);
+        }
+        order
     }
 
     /// Whether the request may move a directory to another parent.
@@ -160,6 +167,10 @@ impl NameChanges {
             Err(failure) => Err(failure),
         }
     }
+}
+
+fn name_of((_, name): &(Gfid, Name)) -> Name {
+    name.clone()
 }
 
 fn directory(hint: Option<Hint>) -> Vec<Gfid> {

@@ -14,8 +14,9 @@ use mortar_set::all_children::Replies;
 use mortar_set::children::Children;
 use mortar_set::locks::is_gone;
 use mortar_types::fop::{Fsyncdir, Link, Lookup, Rmdir, Unlink};
-use mortar_types::{ChildSet, Context, Dict, Errno, Fd, Gfid, Reply, Request, Value, keys};
+use mortar_types::{ChildSet, Context, Dict, Errno, Fd, Gfid, Outcome, Reply, Request, Value, keys};
 
+use super::opened::was_there;
 use super::stat_of;
 use crate::read::copies::Copies;
 
@@ -73,6 +74,24 @@ impl Undo {
             _ => Unlink { parent, name, flags: 0, xdata: None }.into(),
         };
         self.take_back(ctx, parent, made, &undo).await.select(|_, reply| matches!(reply, Some(Ok(_))))
+    }
+
+    /// The errno for a new file that too few copies had room for. After ENOSPC, `distribute` makes the file on another
+    /// replica set, so no copy here may keep it.
+    pub(crate) async fn take_back_unplaced(&self, ctx: &Context, request: &Request, replies: &Replies) -> Errno {
+        let made = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
+        let is_lost =
+            |reply: &Option<Outcome<Reply>>| matches!(reply, Some(Err(lost)) if lost.errno == Errno::ENOTCONN);
+        if replies.iter().any(|(_, reply)| is_lost(reply)) {
+            return Errno::ENOTCONN;
+        }
+        if made.is_empty() {
+            return Errno::ENOSPC;
+        }
+        cov_mark::hit!(file_without_room_is_taken_back);
+        let is_gone =
+            !was_there(request, made, replies) && self.take_back_refused(ctx, request, replies, made).await == made;
+        if is_gone { Errno::ENOSPC } else { Errno::EIO }
     }
 
     /// Makes a new name on the copies that have refused it only because they have missed a change of the directory's layout.
@@ -198,7 +217,7 @@ impl Undo {
         let Ok(known) = self.copies.refresh_even_if_removed(ctx, &self.copies.inodes.get(gfid)).await else {
             return Fate::Stays;
         };
-        if known.readable.data.and(made).is_empty() {
+        if known.readable.data.minus(gone).is_empty() {
             return Fate::Gone;
         }
         let changelogs = &self.copies.changelogs;
