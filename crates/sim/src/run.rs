@@ -247,7 +247,7 @@ impl Play {
         }
         for (at, mount) in mounts.iter().enumerate() {
             mount.all_done().await;
-            if self.setup.faults.may_refuse() {
+            if self.setup.faults.needs_syncs() {
                 let mut actor = Actor::who_asks(at, Arc::clone(mount) as Arc<dyn Fops>, &self.stage);
                 actor.settle_in(home, at > 0);
                 actor.sync_everything().await;

@@ -245,6 +245,11 @@ impl FaultSet {
         self.disk || self.pause || self.may_lose_unsynced()
     }
 
+    /// Whether fsync must be asked before a missing change counts as lost. After an outage, another host may be back first.
+    pub const fn needs_syncs(self) -> bool {
+        self.may_refuse() || self.outage
+    }
+
     /// Whether all copies that have an unsynced change may lose their power. The next fsync must then fail.
     pub const fn may_lose_unsynced(self) -> bool {
         let takes_two = matches!(self.pair, Some([one, other]) if one.takes_a_copy() && other.takes_a_copy());

@@ -280,7 +280,7 @@ impl SetsPlay {
         }
         self.check_calm()?;
         self.wait_for(&links).await?;
-        if self.setup.faults.may_refuse() {
+        if self.setup.faults.needs_syncs() {
             for (at, mount) in clients.iter().enumerate().filter_map(|(at, client)| Some((at, client.mount.clone()?))) {
                 mount.all_done().await;
                 Actor::who_asks(at, mount, &self.stage).sync_everything().await;

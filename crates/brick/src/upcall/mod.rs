@@ -307,8 +307,9 @@ impl PromiseLayer {
         let moved = moved_files::leaving(ctx, &request);
         let buried = if Tombstones::concern(&request) { Box::pin(self.victim(&request)).await } else { None };
         let reply = self.pass(ctx, request).await?;
+        self.tombstones.note_made(&reply);
         if let Some(gfid) = buried {
-            self.tombstones.leave(gfid);
+            Box::pin(self.tombstones.leave_if_gone(&*self.inner, gfid)).await;
         }
         let effects = effects.completed(&reply);
         if is_at_work && let Some(client) = self.clients.read().get(&ctx.client) {

@@ -4,8 +4,10 @@
 //! inode to another directory, where no mark speaks against it. Its heal would then bring the inode back, with all
 //! that was in it.
 
+use bytes::Bytes;
 use mortar_logic::recent::RecentMap;
-use mortar_types::{Errno, Failure, Gfid, Request, Value, keys};
+use mortar_types::fop::Lookup;
+use mortar_types::{Context, Errno, Failure, Fops, Gfid, Pid, Reply, Request, Value, keys};
 
 /// Half of the inodes that are remembered at most. None outlasts the brick's process.
 const GENERATION: usize = 65_536;
@@ -19,15 +21,32 @@ impl Tombstones {
         request.xdata().is_some_and(|xdata| xdata.contains(keys::TOMBSTONE))
     }
 
-    pub(super) fn leave(&self, gfid: Gfid) {
-        self.0.insert(gfid, ());
+    /// To be called when an inode has lost a name. It may have others.
+    pub(super) async fn leave_if_gone(&self, store: &dyn Fops, gfid: Gfid) {
+        let lookup = Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
+        if store.fop(&Context::internal(Pid(0)), lookup).await.is_err_and(|failure| is_gone(&failure)) {
+            self.0.insert(gfid, ());
+        }
+    }
+
+    /// Takes the tombstone of an inode that is made again, as by a rebalance.
+    pub(super) fn note_made(&self, reply: &Reply) {
+        match reply {
+            Reply::CreateReply(made) => self.0.remove(&made.stat.gfid),
+            Reply::EntryReply(made) => self.0.remove(&made.stat.gfid),
+            _ => {}
+        }
     }
 
     /// Says in the failure of a lookup that the inode was removed.
     pub(super) fn explain(&self, gfid: Gfid, mut failure: Failure) -> Failure {
-        if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) && self.0.get(&gfid).is_some() {
+        if is_gone(&failure) && self.0.get(&gfid).is_some() {
             failure.xdata.get_or_insert_default().set(keys::TOMBSTONE, Value::Int(1));
         }
         failure
     }
+}
+
+const fn is_gone(failure: &Failure) -> bool {
+    matches!(failure.errno, Errno::ENOENT | Errno::ESTALE)
 }

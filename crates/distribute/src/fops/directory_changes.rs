@@ -9,7 +9,9 @@ use mortar_logic::distribute::crashed::Crashed;
 use mortar_logic::distribute::layout::{COMMIT_INVALID, Part};
 use mortar_logic::distribute::merge;
 use mortar_types::fop::{EntryReply, Lookup, LookupReply, Mkdir, Rename, RenameReply, Rmdir};
-use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, SubvolId, SubvolMap, Value, keys};
+use mortar_types::{
+    Context, Dict, Errno, Failure, Gfid, Iatt, Moment, Outcome, Reply, SubvolId, SubvolMap, Value, keys,
+};
 use tokio::time::Instant;
 
 use crate::fops::attempts::Attempts;
@@ -189,13 +191,15 @@ impl DirectoryChanges {
         if self.has_left_home(ctx, &dir, &name).await? {
             return Err(Errno::EAGAIN.into());
         }
+        // The request may wait in the subvolume through an outage, which ends the lock as well.
+        let locked = Context { locked_at: ctx.locked_at.or_else(|| (set.len() > 1).then(Moment::now)), ..ctx.clone() };
         let last = async {
             // A subvolume that was away has dropped the lock, and another client may be making the directory again.
             if set.len() > 1 && dir.generation != self.members.generation() {
                 cov_mark::hit!(rmdir_locks_again);
                 return Err(Errno::EAGAIN.into());
             }
-            set.get(hashed).fop(ctx, request.clone()).await
+            set.get(hashed).fop(&locked, request.clone()).await
         };
         let outcome = self.remove_ending_with(ctx, &set, hashed, &request, gfid, last).await;
         drop(held);

@@ -175,7 +175,13 @@ impl Renames {
             old_stays.and(new_stays)?;
             return Ok(None);
         };
-        if sides.target.as_ref().is_some_and(|(reply, _)| reply.stat.gfid == sides.source.stat.gfid) {
+        if let Some((target, _)) = sides.target.as_ref().filter(|(reply, _)| reply.stat.gfid == sides.source.stat.gfid)
+        {
+            if pair.old != pair.new && (sides.source.stat.nlink, target.stat.nlink) == (1, 1) {
+                // After a power cut, each name is on another copy, and the heal may keep either.
+                cov_mark::hit!(rename_waits_while_copies_disagree_on_the_name);
+                return Ok(None);
+            }
             // Two names of one file: rename(2) does nothing.
             return same_file(&root, pair, &sides).await.map(Some);
         }

@@ -244,3 +244,15 @@ fn a_create_is_not_refused_if_its_name_stays() {
     cov_mark::check!(refused_name_cannot_be_taken_back);
     check([131_996, 145_081]);
 }
+
+#[test]
+fn a_rename_is_not_skipped_because_each_name_is_on_another_copy() {
+    cov_mark::check!(rename_waits_while_copies_disagree_on_the_name);
+    check([146_186]);
+}
+
+#[test]
+fn an_rmdir_that_waits_through_an_outage_does_not_go_on_without_its_lock() {
+    cov_mark::check!(change_of_names_has_outlived_its_lock);
+    check([145_749]);
+}

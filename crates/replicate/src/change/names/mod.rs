@@ -185,6 +185,7 @@ impl NameChanges {
             }
         };
         if caller.check(&request).is_err() || self.children.check_locks(ctx).is_err() {
+            cov_mark::hit!(change_of_names_has_outlived_its_lock);
             self.marks.lower(&plan, begun.dirty_marks()).await;
             return Err(Errno::ENOTCONN.into());
         }
