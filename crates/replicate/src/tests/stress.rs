@@ -96,16 +96,16 @@ async fn step(seed: u64, client: &Client, dir: Gfid, rng: &mut SmallRng) {
         1 => client.unlink(dir, &name).await.map(|_| ()),
         2 => client.rename((dir, &name), (dir, &other)).await.map(|_| ()),
         3 => match client.lookup(dir, &name).await {
-            Ok(reply) => match client.chmod(reply.stat.gfid, rng.random_range(0..0o777)).await {
-                // Only two copies had the new file yet, and one of them has died. A mount repeats the change.
-                Err(failure) if failure.errno == Errno::ENOTCONN => client.chmod(reply.stat.gfid, 0).await.map(drop),
-                outcome => outcome.map(drop),
-            },
+            Ok(reply) => {
+                let mode = rng.random_range(0..0o777);
+                patiently(|| client.chmod(reply.stat.gfid, mode)).await
+            }
             Err(failure) => Err(failure),
         },
         4 => match client.lookup(dir, &name).await {
             Ok(reply) => {
-                client.write((reply.stat.gfid, Fd::ANONYMOUS), rng.random_range(0..64), &other).await.map(|_| ())
+                let offset = rng.random_range(0..64);
+                patiently(|| client.write((reply.stat.gfid, Fd::ANONYMOUS), offset, &other)).await
             }
             Err(failure) => Err(failure),
         },
@@ -116,6 +116,14 @@ async fn step(seed: u64, client: &Client, dir: Gfid, rng: &mut SmallRng) {
             matches!(failure.errno, Errno::ENOENT | Errno::ESTALE | Errno::EEXIST),
             "seed {seed} {what} {failure:?}"
         );
+    }
+}
+
+/// Repeats a change once, as a mount would. Only two copies may have had a new file yet, of which one has died.
+async fn patiently<T, F: Future<Output = Outcome<T>>>(change: impl Fn() -> F) -> Outcome<()> {
+    match change().await {
+        Err(failure) if failure.errno == Errno::ENOTCONN => change().await.map(drop),
+        outcome => outcome.map(drop),
     }
 }
 
