@@ -40,10 +40,11 @@ async fn run_with(seed: u64, replicas: usize, kill: bool, compounds: fn(usize) -
     let mut tasks = Vec::new();
     for task in 0..8u64 {
         let client = Arc::clone(&clients[task as usize % clients.len()]);
+        let bricks = volume.bricks.clone();
         tasks.push(tokio::spawn(async move {
             let mut rng = SmallRng::seed_from_u64(seed * 1_000 + task);
             for _ in 0..40 {
-                step(seed, &client, dir, &mut rng).await;
+                step(seed, &client, &bricks, dir, &mut rng).await;
                 tokio::time::sleep(Duration::from_micros(rng.random_range(0..20_000))).await;
             }
         }));
@@ -79,7 +80,7 @@ async fn run_with(seed: u64, replicas: usize, kill: bool, compounds: fn(usize) -
 }
 
 /// One random operation; refusals for what is not there are fine, anything else is not.
-async fn step(seed: u64, client: &Client, dir: Gfid, rng: &mut SmallRng) {
+async fn step(seed: u64, client: &Client, bricks: &[Arc<Brick>], dir: Gfid, rng: &mut SmallRng) {
     let name = format!("f{}", rng.random_range(0..4));
     let other = format!("f{}", rng.random_range(0..4));
     let what = rng.random_range(0..6);
@@ -98,14 +99,15 @@ async fn step(seed: u64, client: &Client, dir: Gfid, rng: &mut SmallRng) {
         3 => match client.lookup(dir, &name).await {
             Ok(reply) => {
                 let mode = rng.random_range(0..0o777);
-                patiently(|| client.chmod(reply.stat.gfid, mode)).await
+                patiently(bricks, reply.stat.gfid, || client.chmod(reply.stat.gfid, mode)).await
             }
             Err(failure) => Err(failure),
         },
         4 => match client.lookup(dir, &name).await {
             Ok(reply) => {
                 let offset = rng.random_range(0..64);
-                patiently(|| client.write((reply.stat.gfid, Fd::ANONYMOUS), offset, &other)).await
+                patiently(bricks, reply.stat.gfid, || client.write((reply.stat.gfid, Fd::ANONYMOUS), offset, &other))
+                    .await
             }
             Err(failure) => Err(failure),
         },
@@ -119,10 +121,18 @@ async fn step(seed: u64, client: &Client, dir: Gfid, rng: &mut SmallRng) {
     }
 }
 
-/// Repeats a change once, as a mount would. Only two copies may have had a new file yet, of which one has died.
-async fn patiently<T, F: Future<Output = Outcome<T>>>(change: impl Fn() -> F) -> Outcome<()> {
+/// Repeats a change once, as a mount would, but only if some copy lacks the file: one of the two that have it may have died.
+async fn patiently<T, F>(bricks: &[Arc<Brick>], gfid: Gfid, change: impl Fn() -> F) -> Outcome<()>
+where
+    F: Future<Output = Outcome<T>>,
+{
+    let is_uneven = || bricks.iter().any(|brick| brick.node(gfid).is_none());
+    let was_uneven = is_uneven();
     match change().await {
-        Err(failure) if failure.errno == Errno::ENOTCONN => change().await.map(drop),
+        Err(failure) if failure.errno == Errno::ENOTCONN && (was_uneven || is_uneven()) => {
+            eprintln!("repeats a change of {gfid}, which a copy lacks");
+            change().await.map(drop)
+        }
         outcome => outcome.map(drop),
     }
 }
