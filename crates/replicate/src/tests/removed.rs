@@ -3,28 +3,9 @@
 use super::*;
 use mortar_set::SetLayer as _;
 
-#[tokio::test(start_paused = true)]
-async fn a_removed_file_is_not_found_by_its_gfid_where_a_brick_has_missed_that() {
-    for replicas in [2, 3] {
-        let volume = Volume::new(replicas);
-        let (client, other) = (volume.client(), volume.client());
-        let file = client.file("a").await;
-        client.release(file).await;
-        client.layer.quiesce().await;
-        volume.bricks[1].set_up(false);
-        client.unlink(Gfid::ROOT, "a").await.unwrap();
-        client.layer.quiesce().await;
-        volume.bricks[1].set_up(true);
-        assert!(volume.bricks[1].at(&["a"]).is_some());
-        let lookup = Lookup { gfid: file.0, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
-        assert_eq!(other.fop(lookup).await.unwrap_err().errno, Errno::ENOENT, "{replicas} copies");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_removed_file_is_not_opened_where_a_brick_has_missed_that() {
-    cov_mark::check!(stale_copy_alone_opens_no_removed_file);
-    let volume = Volume::new(2);
+/// A file whose removal the second brick has missed, and a client that has not seen it yet.
+async fn removed_while_away(replicas: usize) -> (Volume, Client, Gfid) {
+    let volume = Volume::new(replicas);
     let (client, other) = (volume.client(), volume.client());
     let file = client.file("a").await;
     client.release(file).await;
@@ -33,7 +14,24 @@ async fn a_removed_file_is_not_opened_where_a_brick_has_missed_that() {
     client.unlink(Gfid::ROOT, "a").await.unwrap();
     client.layer.quiesce().await;
     volume.bricks[1].set_up(true);
-    assert_eq!(other.open(file.0, 0).await.unwrap_err().errno, Errno::ESTALE);
+    assert!(volume.bricks[1].at(&["a"]).is_some());
+    (volume, other, file.0)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_file_is_not_found_by_its_gfid_where_a_brick_has_missed_that() {
+    for replicas in [2, 3] {
+        let (_volume, other, gfid) = removed_while_away(replicas).await;
+        let lookup = Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
+        assert_eq!(other.fop(lookup).await.unwrap_err().errno, Errno::ENOENT, "{replicas} copies");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_file_is_not_opened_where_a_brick_has_missed_that() {
+    cov_mark::check!(stale_copy_alone_opens_no_removed_file);
+    let (_volume, other, gfid) = removed_while_away(2).await;
+    assert_eq!(other.open(gfid, 0).await.unwrap_err().errno, Errno::ESTALE);
 }
 
 #[tokio::test(start_paused = true)]
