@@ -69,7 +69,10 @@ fn spread(bricks: &[&Local]) -> Volfile {
     let clients: Vec<VolfileVolume> = clients.collect();
     let names: Vec<String> = clients.iter().map(|client| client.name.clone()).collect();
     spread.volumes.splice(..1, clients);
-    spread.volumes.iter_mut().find(|volume| volume.kind == "cluster/distribute").unwrap().subvolumes = names;
+    let distribute = spread.volumes.iter_mut().find(|volume| volume.kind == "cluster/distribute").unwrap();
+    distribute.subvolumes = names;
+    // How full the machine is must not decide where files go.
+    distribute.options.extend(["min-free-disk", "min-free-inodes"].map(|key| (key.to_owned(), "0%".to_owned())));
     spread
 }
 
