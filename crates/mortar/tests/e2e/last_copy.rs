@@ -1,47 +1,14 @@
 //! Commands that would lose data are refused, and each refusal has a way on.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
-use mortar_testkit::lab::{Host, Lab};
-use mortar_testkit::{needs, wait};
+use mortar_testkit::lab::Lab;
 
 use crate::cluster::{self, SPOOL};
-
-const PATIENCE: Duration = Duration::from_secs(90);
-
-/// Runs `gluster volume WORDS` on gfs1. `@` stands for the folder of its bricks.
-pub(crate) fn volume(lab: &Lab, words: &str) -> Result<String> {
-    lab.host("gfs1").ok(&format!("gluster --mode=script volume {} 2>&1", words.replace('@', "gfs1:/srv/gfs/")))
-}
+use crate::steps::{PATIENCE, in_fresh_mount, run, soon, started, stop_brick, volume};
 
 fn refused(outcome: Result<String>, why: &str) -> Result<()> {
     ensure!(outcome.as_ref().is_err_and(|said| format!("{said:#}").contains(why)), "wanted {why:?}: {outcome:?}");
     Ok(())
-}
-
-pub(crate) fn soon(host: &Host, command: &str) -> Result<()> {
-    let holds = || host.ok(command).inspect_err(|_| std::thread::sleep(Duration::from_millis(300))).is_ok();
-    ensure!(wait::until(PATIENCE, holds), "{:?}\n{}", host.ok(command), cluster::logs(host));
-    Ok(())
-}
-
-pub(crate) fn started(bricks: &str) -> Result<Lab> {
-    let lab = cluster::lab(1)?;
-    volume(&lab, &format!("create imap0 {bricks} force"))?;
-    volume(&lab, "start imap0")?;
-    Ok(lab)
-}
-
-pub(crate) fn in_fresh_mount(lab: &Lab, command: &str) -> Result<()> {
-    cluster::mount_at(lab, "kolab", SPOOL)?;
-    lab.host("kolab").ok(&format!("(cd {SPOOL} && {command}) && umount {SPOOL}")).map(drop)
-}
-
-pub(crate) fn run(test: &str, work: impl FnOnce() -> Result<()>) {
-    if needs::met(test, &needs::LAB) {
-        cluster::must(work());
-    }
 }
 
 #[test]
@@ -109,13 +76,6 @@ fn a_lost_node_whose_partner_is_behind_is_replaced_only_on_demand() {
         in_fresh_mount(&lab, "grep old mail")?;
         soon(lab.host("gfs3"), "grep old /srv/gfs/a/mail")
     });
-}
-
-/// Stops the process of a brick on gfs1 in a way that its daemon takes for intended.
-pub(crate) fn stop_brick(lab: &Lab, name: &str) -> Result<()> {
-    let status = format!("gluster volume status imap0 gfs1:/srv/gfs/{name} | grep ^Brick");
-    lab.host("gfs1").ok(&format!("kill $({status} | awk '{{print $NF}}')"))?;
-    soon(lab.host("gfs1"), &format!("{status} | grep -w N"))
 }
 
 #[test]

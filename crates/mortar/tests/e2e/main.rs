@@ -41,6 +41,7 @@ mod shared;
 mod split_brain;
 mod stalls;
 mod status;
+mod steps;
 mod stored;
 mod stress;
 mod switch;

@@ -1,6 +1,6 @@
 //! What was removed while a copy was away does not come back under a name that only this copy has.
 
-use crate::last_copy::{in_fresh_mount, run, soon, started, stop_brick, volume};
+use crate::steps::{in_fresh_mount, run, soon, started, stop_brick, volume};
 
 #[test]
 fn a_removed_file_stays_away_although_one_copy_has_it_in_another_directory() {
