@@ -50,3 +50,37 @@ impl Tombstones {
 const fn is_gone(failure: &Failure) -> bool {
     matches!(failure.errno, Errno::ENOENT | Errno::ESTALE)
 }
+
+#[cfg(test)]
+mod tests {
+    use mortar_types::Iatt;
+    use mortar_types::fop::EntryReply;
+
+    use super::*;
+
+    fn gfid(number: usize) -> Gfid {
+        Gfid((number as u128).to_be_bytes())
+    }
+
+    fn is_told(tombstones: &Tombstones, gfid: Gfid) -> bool {
+        tombstones.explain(gfid, Errno::ESTALE.into()).xdata.is_some()
+    }
+
+    #[test]
+    fn an_inode_that_is_made_again_loses_its_tombstone() {
+        let tombstones = Tombstones::default();
+        tombstones.0.insert(gfid(7), ());
+        assert!(is_told(&tombstones, gfid(7)));
+        let stat = Iatt { gfid: gfid(7), ..Iatt::default() };
+        tombstones.note_made(&EntryReply { stat, preparent: stat, postparent: stat, xdata: None }.into());
+        assert!(!is_told(&tombstones, gfid(7)));
+    }
+
+    #[test]
+    fn the_latest_removals_are_remembered_and_the_oldest_are_not() {
+        let tombstones = Tombstones::default();
+        let last = 2 * GENERATION + 10;
+        (0..=last).for_each(|number| tombstones.0.insert(gfid(number), ()));
+        assert_eq!([0, last - GENERATION + 1, last].map(|at| is_told(&tombstones, gfid(at))), [false, true, true]);
+    }
+}
