@@ -12,7 +12,8 @@ use mortar_set::children::Children;
 use mortar_types::fop::Lookup;
 use mortar_types::{ChildSet, Context, Dict, Gfid, Outcome, Reply, Request, SubvolId, Value, keys};
 
-use super::{makes_inode, new_gfid, stat_of};
+use super::run::new_gfid;
+use super::{makes_inode, stat_of};
 use crate::read::copies::Copies;
 
 const ACLS: [&str; 2] = [keys::XATTR_ACL_ACCESS, keys::XATTR_ACL_DEFAULT];

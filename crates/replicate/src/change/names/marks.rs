@@ -12,7 +12,8 @@ use mortar_set::all_children::Replies;
 use mortar_set::children::Children;
 use mortar_types::{ChildSet, Dict, Errno, Gfid, Outcome, Value, keys};
 
-use super::{Plan, new_gfid};
+use super::Plan;
+use super::run::new_gfid;
 use crate::change::unsynced::Unsynced;
 use crate::changelogs::Changelogs;
 use crate::inode::Inodes;
