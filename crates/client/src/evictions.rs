@@ -42,6 +42,11 @@ impl Losses {
         ctx.granted_at.is_some_and(|granted| self.since(granted).is_some())
     }
 
+    /// As [`Self::has_revoked`], for [`Context::internal_locks_at`] on a brick that is in no set.
+    pub(crate) fn has_ended_internal_locks(&self, ctx: &Context) -> bool {
+        ctx.internal_locks_at.is_some_and(|locked| self.since(locked).is_some())
+    }
+
     /// The brick's change count at the first loss after `answered`. From that count on, other clients may have made
     /// conflicting changes unseen. `None` if there was no loss, so the brick would have sent a recall first.
     fn since(&self, answered: Moment) -> Option<u64> {

@@ -239,6 +239,9 @@ impl Link {
         {
             return Err(Belief::EVICTED.into());
         }
+        if kind.is_change() && self.touch.resends && self.touch.losses.has_ended_internal_locks(ctx) {
+            return Err(Errno::ENOTCONN.into());
+        }
         let auth = AuthKind::of_fop(ctx, self.many_groups);
         let answered = self.connection.call(procedure, auth, ctx, head, payload).await;
         let body = answered.map_err(|error| {

@@ -143,6 +143,7 @@ impl Admin {
             return Ok(false);
         }
         let held = self.locker.lock(layout_locks(&set, gfid)).await?;
+        let root = held.context(&root);
         let replies = look_everywhere(&root, &set, &nameless(gfid), None).await;
         // The last holder of the lock may have changed what has just been read.
         self.memories.inodes.remove(&gfid);
@@ -165,6 +166,7 @@ impl Admin {
         let root = internal(ctx);
         let set = self.members.set();
         let held = self.locker.lock(layout_locks(&set, gfid)).await?;
+        let root = held.context(&root);
         let replies = look_everywhere(&root, &set, &nameless(gfid), None).await;
         let Some(view) = View::new(replies, None) else { return Err(Errno::ESTALE.into()) };
         if !view.layout.anomalies().none() {

@@ -200,9 +200,9 @@ static OWNERS: AtomicU64 = AtomicU64::new(1);
 impl Mover {
     pub(crate) fn new() -> Self {
         let owner = OWNERS.fetch_add(1, Ordering::Relaxed);
-        // A move that has lost its locks with its connections must not go on over new ones.
-        let (lk_owner, locked_at) = (LkOwner::from_u64(owner), Some(Moment::now()));
-        Self { ctx: Context { lk_owner, locked_at, ..Context::internal(Pid::REBALANCE) } }
+        // A move that has lost its locks, with its connections or by an eviction, must not go on.
+        let (lk_owner, internal_locks_at) = (LkOwner::from_u64(owner), Some(Moment::now()));
+        Self { ctx: Context { lk_owner, internal_locks_at, ..Context::internal(Pid::REBALANCE) } }
     }
 
     pub(crate) async fn must<F: Fop>(&self, at: &Subvolume, request: F) -> Result<F::Reply, Error> {

@@ -37,6 +37,8 @@ pub struct Children {
     generation: AtomicU64,
     /// When a child was last found to have lost its power.
     power_cut: Mutex<Option<Instant>>,
+    /// When a child has last revoked this client's locks.
+    revoked_at: Mutex<Option<Moment>>,
     /// Which children must be up for the set to work.
     pub quorum: Quorum,
     /// Children without contents.
@@ -93,7 +95,8 @@ impl Children {
             all.select(|id, _| id.0 >= first)
         });
         let up = RwLock::new(all.select(|_, child| child.heard_of.load(Ordering::Acquire)));
-        Self { all, up, generation: AtomicU64::new(1), power_cut: Mutex::default(), quorum, arbiters, layer }
+        let (power_cut, revoked_at) = Default::default();
+        Self { all, up, generation: AtomicU64::new(1), power_cut, revoked_at, quorum, arbiters, layer }
     }
 
     #[expect(clippy::len_without_is_empty, reason = "a set has at least one child")]
@@ -171,9 +174,14 @@ impl Children {
         self.up().filter(|id| *self.all[id].came_up.lock() < Some(moment))
     }
 
-    /// Fails if the locks that a change relies on may have ended ([`Context::locked_at`]).
+    /// Fails if the locks that a change relies on may have ended ([`Context::locked_at`], [`Context::internal_locks_at`]).
     pub fn check_locks(&self, ctx: &Context) -> Outcome<()> {
-        ctx.locked_at.map_or(Ok(()), |moment| self.check_quorum(self.up_since(moment)))
+        // One eviction counts for all children: those of the others may still be on their way.
+        if ctx.internal_locks_at.is_some_and(|locked| *self.revoked_at.lock() > Some(locked)) {
+            cov_mark::hit!(evicted_client_stops_its_steps);
+            return Err(Errno::ENOTCONN.into());
+        }
+        ctx.locked_since().map_or(Ok(()), |moment| self.check_quorum(self.up_since(moment)))
     }
 
     pub fn any_up(&self) -> bool {
@@ -211,6 +219,7 @@ impl Children {
 
     /// Records that the child has given this client's locks to others.
     pub fn revoked(&self, id: SubvolId) {
+        *self.revoked_at.lock() = Some(Moment::now());
         self.all[id].revocations.fetch_add(1, Ordering::AcqRel);
         self.generation.fetch_add(1, Ordering::AcqRel);
     }

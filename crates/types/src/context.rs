@@ -141,9 +141,11 @@ pub struct Context {
     /// Within a client: the term of a lock or claim that the change needs. Once the term has ended, the change is not sent
     /// and fails with [`Belief::EVICTED`].
     pub lock_term: Option<LockTerm>,
-    /// Within a client: when the locks that the request relies on were known to be held. Locks end with their connection,
-    /// so a change fails with ENOTCONN, unsent, unless a quorum of its connections is older.
+    /// Within a client: when the POSIX locks that the request relies on were known to be held. Locks end with their
+    /// connection, so a change fails with ENOTCONN, unsent, unless a quorum of its connections is older.
     pub locked_at: Option<Moment>,
+    /// Within a client: as `locked_at`, for the inodelks and entrylks of a layer above the sets. An eviction ends those too.
+    pub internal_locks_at: Option<Moment>,
     /// Within a client: when the replica set's own lock for this change was known to be held. A brick that has lost touch
     /// with the client since has revoked it, so the change is not sent there and fails with [`Belief::EVICTED`].
     pub granted_at: Option<Moment>,
@@ -168,6 +170,11 @@ impl Context {
     /// Root, for work that no user asked for (heal, brick start, pool).
     pub fn internal(pid: Pid) -> Self {
         Self { pid, ..Self::default() }
+    }
+
+    /// The moment since which connections must have lasted for all locks that the request relies on.
+    pub fn locked_since(&self) -> Option<Moment> {
+        self.locked_at.into_iter().chain(self.internal_locks_at).min()
     }
 
     /// Whether the caller is exempt from the rules for ordinary callers: heal, rebalance, a brick's own work.

@@ -20,7 +20,7 @@ impl Shared {
         let link = self.link.load_full().ok_or(Errno::ENOTCONN)?;
         // A set answers for the locks and the unsynced changes of all its bricks together.
         let is_alone = !self.options.load().is_in_set;
-        if is_alone && request.kind().is_change() && ctx.locked_at.is_some_and(|at| at < link.began) {
+        if is_alone && request.kind().is_change() && ctx.locked_since().is_some_and(|at| at < link.began) {
             return Err(Errno::ENOTCONN.into());
         }
         let used = if is_alone && link.abilities.promises { DiskUse::of(&request) } else { None };

@@ -1,5 +1,6 @@
 //! New files: CREATE, MKNOD, SYMLINK, LINK (`dht-common.c` dht_create, dht_mknod, dht_symlink, dht_link).
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use crate::namespace::lookup::Lookups;
 use crate::state::fds::{Fds, Opened};
 use crate::state::memory::{Dir, Location, Memories};
 use crate::state::subvols::{Subvol, Subvols};
-use crate::steps::ask::{look_at, nameless};
+use crate::steps::ask::{gfid_of, look_at, nameless};
 use crate::steps::lock::{HeldLocks, LockRequest, Locker};
 use crate::steps::own_requests::{guard, in_doubt, internal, outdated, require_gfid};
 use crate::steps::{former_names, links};
@@ -28,7 +29,14 @@ struct NewFileSite {
     hashed: SubvolId,
     /// The subvolume that gets the data. Differs from `hashed` when that one is full or is being removed.
     at: SubvolId,
-    _held: Option<HeldLocks>,
+    held: Option<HeldLocks>,
+}
+
+impl NewFileSite {
+    /// `ctx` for the steps that make the file.
+    fn context<'c>(&self, ctx: &'c Context) -> Cow<'c, Context> {
+        self.held.as_ref().map_or(Cow::Borrowed(ctx), |held| Cow::Owned(held.context(ctx)))
+    }
 }
 
 /// The result of a CREATE on one subvolume.
@@ -36,6 +44,8 @@ enum Created {
     New(CreateReply),
     /// The name exists already, perhaps with its data on another subvolume.
     Exists,
+    /// The file was made, but its first contents did not fit.
+    WithoutContents,
     /// A link file of the name was opened instead of a file.
     Pointer(CreateReply, Arc<Subvol>),
 }
@@ -86,6 +96,10 @@ impl NewFiles {
                     last = failure;
                 }
                 Ok(Created::New(reply)) => return Ok(reply.into()),
+                Ok(Created::WithoutContents) => {
+                    at.note_full();
+                    return self.open_existing(ctx, parent, &name, flags, Some(gfid)).await;
+                }
                 Ok(Created::Exists) => return self.open_existing(ctx, parent, &name, flags, own).await,
                 Err(failure) if failure.errno == Errno::EEXIST => {
                     return self.open_existing(ctx, parent, &name, flags, own).await;
@@ -101,9 +115,9 @@ impl NewFiles {
     async fn create_at(&self, ctx: &Context, spot: &NewFileSite, request: Create, gfid: Gfid) -> Outcome<Created> {
         let set = &spot.dir.set;
         let (parent, name, flags) = (request.parent, request.name.clone(), request.flags);
-        let at = set.get(spot.at);
+        let (at, locked) = (set.get(spot.at), &*spot.context(ctx));
         if spot.at != spot.hashed {
-            match point(ctx, spot, parent, &name, gfid).await {
+            match point(locked, spot, parent, &name, gfid).await {
                 Err(failure) if failure.errno == Errno::EEXIST => return Ok(Created::Exists),
                 other => other?,
             }
@@ -112,11 +126,19 @@ impl NewFiles {
         if spot.at == spot.hashed {
             guard(&mut asked.xdata, &spot.dir, spot.at);
         }
-        let outcome = at.fop(ctx, asked).await;
+        let has_contents = asked.along.contents.is_some();
+        let outcome = at.fop(locked, asked).await;
+        // Another attempt would make the file on a second subvolume.
+        if has_contents
+            && outcome.as_ref().is_err_and(|failure| failure.errno == Errno::ENOSPC)
+            && gfid_of(&internal(ctx), at, &(parent, name.clone())).await? == Some(gfid)
+        {
+            return Ok(Created::WithoutContents);
+        }
         if let Err(failure) = &outcome
             && spot.at != spot.hashed
         {
-            links::take_back(&internal(ctx), set.get(spot.hashed), parent, &name, failure).await;
+            links::take_back(&internal(locked), set.get(spot.hashed), parent, &name, failure).await;
         }
         let mut reply = outcome?;
         let opened = vec![(Arc::clone(at), reply.fd)];
@@ -209,7 +231,7 @@ impl NewFiles {
                 return Err(Errno::EEXIST.into());
             }
             let Some(spot) = self.spot(ctx, dir, &name).await? else { continue };
-            let set = &spot.dir.set;
+            let (set, ctx) = (&spot.dir.set, &*spot.context(ctx));
             let mut asked = request.clone();
             if spot.at == spot.hashed {
                 guard(asked.xdata_mut(), &spot.dir, spot.at);
@@ -270,6 +292,7 @@ impl NewFiles {
                 }
                 held => held?,
             };
+            let (ctx, root) = (&held.context(ctx), held.context(&root));
             let (now, stays) =
                 tokio::join!(look_at(&root, &cached, gfid), self.directories.stays_in_place(&root, &dir, &name));
             if !stays? {
@@ -327,7 +350,7 @@ impl NewFiles {
         let set = Arc::clone(&dir.set);
         let is_full = async || set.get(hashed).usage().await.is_some_and(|usage| usage.is_full(&set.options.limits));
         if !set.is_decommissioned(hashed) && (!is_full().await || roomiest(&dir, hashed).await == hashed) {
-            return Ok(Some(NewFileSite { dir, hashed, at: hashed, _held: None }));
+            return Ok(Some(NewFileSite { dir, hashed, at: hashed, held: None }));
         }
         // Until the file is made, its link file leads nowhere, and a lookup that got the name's lock would remove it.
         let held = match self.locker.lock(LockRequest::namespace(set.get(hashed), dir.gfid, name)).await {
@@ -340,7 +363,7 @@ impl NewFiles {
             return Ok(None);
         }
         let at = roomiest(&now, hashed).await;
-        Ok(Some(NewFileSite { dir: now, hashed, at, _held: Some(held) }))
+        Ok(Some(NewFileSite { dir: now, hashed, at, held: Some(held) }))
     }
 }
 

@@ -9,9 +9,7 @@ use mortar_logic::distribute::crashed::Crashed;
 use mortar_logic::distribute::layout::{COMMIT_INVALID, Part};
 use mortar_logic::distribute::merge;
 use mortar_types::fop::{EntryReply, Lookup, LookupReply, Mkdir, Rename, RenameReply, Rmdir};
-use mortar_types::{
-    Context, Dict, Errno, Failure, Gfid, Iatt, Moment, Outcome, Reply, SubvolId, SubvolMap, Value, keys,
-};
+use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, SubvolId, SubvolMap, Value, keys};
 use tokio::time::Instant;
 
 use crate::fops::attempts::Attempts;
@@ -78,11 +76,12 @@ impl DirectoryChanges {
                 }
                 held => held?,
             };
+            let locked = &held.context(ctx);
             let mut asked = request.clone();
             guard(&mut asked.xdata, &dir, hashed);
             asked.xdata.get_or_insert_default().set(keys::XATTR_DHT_MDS, Value::ptr(vec![0; 4]));
             let generation = self.members.generation();
-            match set.get(hashed).fop(ctx, asked).await {
+            match set.get(hashed).fop(locked, asked).await {
                 Err(failure) if outdated(&failure) => {
                     last = failure;
                     drop(held);
@@ -97,7 +96,7 @@ impl DirectoryChanges {
                     let mut terms = self.directories.layouts.terms(&set, gfid, commit_hash);
                     terms.seed = self.directories.layouts.seed(&set, gfid, Some((parent, &name)));
                     let parts = new_directory(&members, &terms);
-                    let made = mkdir_rest(ctx, &set, hashed, &request, gfid, &parts).await;
+                    let made = mkdir_rest(locked, &set, hashed, &request, gfid, &parts).await;
                     self.memories.names.insert((parent, name.clone()), Hint { gfid, cached: None });
                     drop(held);
                     if made.iter().any(|(_, made)| *made == Err(Errno::EEXIST)) {
@@ -191,17 +190,9 @@ impl DirectoryChanges {
         if self.has_left_home(ctx, &dir, &name).await? {
             return Err(Errno::EAGAIN.into());
         }
-        // The request may wait in the subvolume through an outage, which ends the lock as well.
-        let locked = Context { locked_at: ctx.locked_at.or_else(|| (set.len() > 1).then(Moment::now)), ..ctx.clone() };
-        let last = async {
-            // A subvolume that was away has dropped the lock, and another client may be making the directory again.
-            if set.len() > 1 && dir.generation != self.members.generation() {
-                cov_mark::hit!(rmdir_locks_again);
-                return Err(Errno::EAGAIN.into());
-            }
-            set.get(hashed).fop(&locked, request.clone()).await
-        };
-        let outcome = self.remove_ending_with(ctx, &set, hashed, &request, gfid, last).await;
+        let locked = &held.context(ctx);
+        let last = set.get(hashed).fop(locked, request.clone());
+        let outcome = self.remove_ending_with(locked, &set, hashed, &request, gfid, last).await;
         drop(held);
         self.memories.names.remove(&(parent, name));
         if outcome.is_ok() {
@@ -259,7 +250,7 @@ impl DirectoryChanges {
     /// lock.
     fn restore_later(&self, ctx: &Context, parent: Gfid, name: Bytes, gfid: Gfid) {
         self.memories.inodes.remove(&gfid);
-        let (lookups, root) = (Arc::clone(&self.lookups), internal(ctx));
+        let (lookups, root) = (Arc::clone(&self.lookups), Context { internal_locks_at: None, ..internal(ctx) });
         self.runtime.spawn(async move {
             let lookup = Lookup { parent, name, ..nameless(Gfid::NULL) };
             drop(lookups.find(&root, &lookup).await);
@@ -296,6 +287,7 @@ impl DirectoryChanges {
         let names = names.iter().flat_map(|(at, name)| LockRequest::namespace(at, name.0, &name.1));
         let moves = (old.0 != new.0).then(|| LockRequest::directory_move(Arc::clone(set.get(SubvolId(0)))));
         let held = self.locker.lock(names.chain(moves)).await?;
+        let ctx = &held.context(ctx);
         let target = target.map(|(other, _)| other);
         let (old_left, new_left, at_old, at_next, at_new) = tokio::join!(
             self.has_left_home(ctx, &old_dir, &old.1),

@@ -144,11 +144,12 @@ impl Empties {
             }
             // Another client may be giving its file this name. It makes the link file first, then the name at the data,
             // both under this lock.
-            let _held = self.directories.locker.lock(LockRequest::namespace(at, parent, &link.name)).await?;
+            let held = self.directories.locker.lock(LockRequest::namespace(at, parent, &link.name)).await?;
             if link.leads_to_file(root, set, parent).await? {
                 return Err(Errno::ENOTEMPTY.into());
             }
-            match links::unlink_link(root, at, parent, &link.name, false).await {
+            match links::unlink_link(&held.context(root), at, parent, &link.name, false).await {
+                Err(failure) if failure.lacks_a_brick() => return Err(failure),
                 Err(failure) if failure.errno != Errno::ENOENT => return Err(Errno::ENOTEMPTY.into()),
                 _ => {}
             }

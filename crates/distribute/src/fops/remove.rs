@@ -104,11 +104,12 @@ impl Removals {
         let dir = self.directories.get(ctx, parent).await?;
         let hashed = dir.hashed(name).map(|id| dir.set.get(id)).filter(|hashed| !Arc::ptr_eq(hashed, cached));
         let Some(hashed) = hashed else { return self.unlink_at(ctx, cached, request).await };
-        let root = internal(ctx);
         let asks = [LockRequest::migrate(Arc::clone(cached), gfid)]
             .into_iter()
             .chain(LockRequest::namespace(hashed, parent, name));
-        let _held = self.locker.lock(asks).await?;
+        let held = self.locker.lock(asks).await?;
+        let ctx = &held.context(ctx);
+        let root = internal(ctx);
         let lookup = Lookup { parent, name: name.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
         let looks = futures::future::join(cached.fop(&root, lookup.clone()), hashed.fop(&root, lookup));
         let (data, pointer) = looks.await;

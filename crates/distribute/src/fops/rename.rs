@@ -150,7 +150,6 @@ impl Renames {
         source: (Gfid, Arc<Subvol>),
         target: Option<(Gfid, Option<Arc<Subvol>>)>,
     ) -> Outcome<Option<RenameReply>> {
-        let root = internal(ctx);
         let set = &pair.old_dir.set;
         let old_hashed = pair.old_dir.home_of(&pair.old.1)?;
         let new_hashed = pair.new_dir.home_of(&pair.new.1)?;
@@ -166,6 +165,8 @@ impl Renames {
             Err(failure) if matches!(failure.errno, Errno::ESTALE | Errno::ENOENT) => return Ok(None),
             held => held?,
         };
+        let ctx = &held.context(ctx);
+        let root = internal(ctx);
         let (sides, old_stays, new_stays) = tokio::join!(
             look_at_sides(&root, pair, &source, target.as_ref()),
             self.directories.stays_in_place(&root, &pair.old_dir, &pair.old.1),

@@ -50,7 +50,7 @@ impl Replacements {
     /// Starts a task that removes the old name when its subvolume is up again. There are never many such tasks: a
     /// rename first takes a lock on that subvolume, which fails while the subvolume is down.
     pub(crate) fn remove_later(self: &Arc<Self>, root: &Context, replaced: Replaced) {
-        let (replacements, root) = (Arc::downgrade(self), root.clone());
+        let (replacements, root) = (Arc::downgrade(self), Context { internal_locks_at: None, ..root.clone() });
         self.runtime.spawn(async move {
             let mut pause = EVERY;
             loop {
@@ -81,7 +81,8 @@ impl Replacements {
         let asks = [LockRequest::migrate(Arc::clone(at), *gfid)]
             .into_iter()
             .chain(LockRequest::namespace(hashed, *parent, name));
-        let _held = self.locker.lock(asks).await?;
+        let held = self.locker.lock(asks).await?;
+        let root = &held.context(root);
         let here = at.fop(root, lookup).await?;
         if here.stat.gfid != *gfid || linkto::target(&here.stat, here.xdata.as_ref()).is_some() {
             return Ok(());

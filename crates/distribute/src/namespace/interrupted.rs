@@ -76,7 +76,8 @@ impl Lookups {
         let lookup = Lookup { parent: new.0, name: new.1.clone(), ..nameless(Gfid::NULL) };
         self.find_everywhere(root, &lookup, &new_dir, None).await?;
         let asks = [LockRequest::namespace(old_home, old.0, &old.1), LockRequest::namespace(new_home, new.0, &new.1)];
-        let _held = self.locker.lock(asks.into_iter().flatten().collect::<Vec<_>>()).await?;
+        let held = self.locker.lock(asks.into_iter().flatten().collect::<Vec<_>>()).await?;
+        let root = &held.context(root);
         let mark = Mark::of(look_at(root, at, gfid).await?.xdata.as_ref());
         if mark.is_none_or(|mark| (mark.old.as_ref(), &mark.new) != (Some(old), new)) {
             return Ok(());

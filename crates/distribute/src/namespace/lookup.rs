@@ -261,9 +261,9 @@ impl Lookups {
     async fn tidy(&self, ctx: &Context, request: &Lookup, dir: &Arc<Dir>) -> Outcome<Entry> {
         let (set, parent, name) = (&dir.set, request.parent, &request.name);
         let hashed = dir.home_of(name)?;
-        let root = internal(ctx);
         // Without the lock nothing is repaired, but what is found is still served.
         let mut held = self.locker.lock(LockRequest::namespace(set.get(hashed), parent, name)).await.ok();
+        let root = held.as_ref().map_or_else(|| internal(ctx), |held| held.context(&internal(ctx)));
         // If the layout has changed, these link files may be right, so repair nothing.
         if held.is_some() && !self.directories.stays_in_place(&root, dir, name).await.unwrap_or(false) {
             held = None;

@@ -3,6 +3,9 @@
 //! An operation first tries all of its locks concurrently, without waiting. If one is refused, it releases the others
 //! and takes all of them one by one in GlusterFS's order. Dropping the locks releases them in the background.
 //!
+//! A lock ends with its connection or by an eviction, and another client may then change the same names. So the steps under
+//! a lock are sent [in its context](HeldLocks::context), and stop as if this client had lost the subvolume.
+//!
 //! Clients cannot deadlock, because
 //!
 //! * an operation takes all its locks by one [`Locker::lock`], in one order for all subvolumes, and none while it has some: steps that may heal
@@ -18,7 +21,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use mortar_client::unbroken::Unbroken;
 use mortar_types::fop::{Entrylk, EntrylkCmd, EntrylkType, Flock, Inodelk, LockCmd, LockType};
-use mortar_types::{Context, Errno, Failure, Gfid, LkOwner, Outcome, Pid, Request};
+use mortar_types::{Context, Errno, Failure, Gfid, LkOwner, Moment, Outcome, Pid, Request};
 use rand::RngExt;
 
 use crate::state::subvols::Subvol;
@@ -144,10 +147,17 @@ enum Step {
 pub(crate) struct HeldLocks {
     ctx: Context,
     asks: Vec<LockRequest>,
+    /// Before the requests were sent: a loss may be heard before a reply is seen.
+    asked_at: Moment,
     runtime: tokio::runtime::Handle,
 }
 
 impl HeldLocks {
+    /// `ctx` for the changes that need these locks. They fail with ENOTCONN where the locks may have ended.
+    pub(crate) fn context(&self, ctx: &Context) -> Context {
+        Context { internal_locks_at: Some(self.asked_at), ..ctx.clone() }
+    }
+
     fn give_back(&mut self, which: impl Fn(usize) -> bool) -> impl Future<Output = ()> + Send + 'static {
         let asks: Vec<LockRequest> = std::mem::take(&mut self.asks)
             .into_iter()
@@ -197,8 +207,9 @@ impl Locker {
 }
 
 async fn take(distinct: Vec<LockRequest>, ctx: Context, runtime: tokio::runtime::Handle) -> Outcome<HeldLocks> {
+    let asked_at = Moment::now();
     let tried = join_all(distinct.iter().map(|ask| ask.subvol.call(&ctx, ask.request(Step::Try)))).await;
-    let mut all = HeldLocks { ctx: ctx.clone(), asks: distinct.clone(), runtime: runtime.clone() };
+    let mut all = HeldLocks { ctx: ctx.clone(), asks: distinct.clone(), asked_at, runtime: runtime.clone() };
     let Some(refused) = tried.iter().find_map(|outcome| outcome.as_ref().err()) else { return Ok(all) };
     let refused: Failure = refused.clone();
     let got: Vec<bool> = tried.iter().map(Result::is_ok).collect();
@@ -208,7 +219,7 @@ async fn take(distinct: Vec<LockRequest>, ctx: Context, runtime: tokio::runtime:
         let failure = tried.into_iter().filter_map(Result::err).find(|failure| failure.errno != Errno::EAGAIN);
         return Err(failure.unwrap_or(refused));
     }
-    let mut one_by_one = HeldLocks { ctx: ctx.clone(), asks: Vec::new(), runtime };
+    let mut one_by_one = HeldLocks { ctx: ctx.clone(), asks: Vec::new(), asked_at: Moment::now(), runtime };
     for ask in distinct {
         ask.subvol.call(&ctx, ask.request(Step::Wait)).await?;
         one_by_one.asks.push(ask);

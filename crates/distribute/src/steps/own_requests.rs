@@ -13,6 +13,7 @@ pub(crate) fn internal(ctx: &Context) -> Context {
         time_flags: ctx.time_flags,
         answered,
         is_root_user: ctx.is_root_user,
+        internal_locks_at: ctx.internal_locks_at,
         ..Context::internal(ctx.pid)
     }
 }

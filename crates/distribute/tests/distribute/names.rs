@@ -5,8 +5,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use mortar_distribute::{Distribute, Options};
 use mortar_fakes::local::DirectConnection;
-use mortar_types::fop::{Getxattr, Rmdir};
-use mortar_types::{Context, Errno, Fops, Gfid, Outcome, Reply, Request};
+use mortar_types::fop::{Create, Getxattr, Rmdir};
+use mortar_types::{Along, Context, Errno, FirstContents, Fops, Gfid, Outcome, Reply, Request};
 
 use crate::bricks::{Volume, many};
 use crate::can_run;
@@ -299,6 +299,45 @@ async fn a_full_subvolume_gets_link_files_instead_of_data() {
         assert_eq!(client.content(dir, &name).await.unwrap(), name);
     }
     assert!(volume.census("d").values().any(|(_, links)| *links == 1));
+}
+
+/// A subvolume with room for a new file, but not for its first contents.
+struct Cramped(Arc<DirectConnection>);
+
+#[async_trait]
+impl Fops for Cramped {
+    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        let has_contents = matches!(&request, Request::Create(create) if create.along.contents.is_some());
+        let reply = self.0.call(ctx, request).await?;
+        if has_contents { Err(Errno::ENOSPC.into()) } else { Ok(reply) }
+    }
+
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+}
+
+#[tokio::test]
+async fn a_file_whose_first_contents_do_not_fit_is_made_on_one_subvolume() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(3);
+    let dir = volume.client().mkdir(ROOT, "d").await.unwrap();
+    volume.bricks[0].pretend_free(3);
+    volume.bricks[1].pretend_free(60);
+    for name in many(12) {
+        let [full, cramped, roomy] = [0, 1, 2].map(|at| volume.bricks[at].connect(&format!("v-client-{at}")));
+        let subvolumes: Vec<Arc<dyn Fops>> = vec![full, Arc::new(Cramped(cramped)), roomy];
+        let layer: Arc<dyn Fops> = Distribute::new("v-dht", subvolumes, Options::default());
+        let contents = Some(FirstContents { data: "mail".into(), ..FirstContents::default() });
+        let (along, name) = (Along { contents, closes: false }, name.into());
+        let create = Create { parent: dir, flags: 0o302, mode: 0o644, umask: 0, name, along, xdata: None };
+        assert!(!layer.fop(&Context::default(), create).await.unwrap().done.has_contents);
+    }
+    let census = volume.census("d");
+    assert!(census.values().all(|(files, _)| *files == 1), "{census:?}");
+    assert!(census.values().any(|(_, links)| *links == 1), "{census:?}");
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use mortar_set::children::Children;
 use mortar_types::fop::{Fsync, Release, Truncate, Write};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
 use mortar_types::{
-    Belief, Context, Dict, Errno, Failure, Fd, Gfid, Outcome, Remarks, Reply, Request, SubvolId, Value, keys,
+    Belief, Context, Dict, Errno, Failure, Fd, Gfid, Moment, Outcome, Remarks, Reply, Request, SubvolId, Value, keys,
 };
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -126,6 +126,8 @@ impl Leads {
         }
         // The semaphore is never closed.
         let _call = self.calls.acquire().await.ok()?;
+        // An eviction that is heard after the check must stop the change too.
+        let ctx = &Context { granted_at: ctx.internal_locks_at.map(|_| Moment::now()), ..ctx.clone() };
         self.children.check_locks(ctx).ok()?;
         let once = Value::Ptr(rand::random::<[u8; 16]>().to_vec().into());
         request.xdata_mut().get_or_insert_default().set(keys::ONCE, once.clone());

@@ -174,9 +174,9 @@ fn a_replaced_layer_brings_no_directory_back() {
 }
 
 #[test]
-fn an_rmdir_takes_its_locks_again() {
-    cov_mark::check!(rmdir_locks_again);
-    check([869, 1479]);
+fn an_rmdir_stops_when_its_mount_is_evicted() {
+    cov_mark::check!(evicted_client_stops_its_steps);
+    check([146_952]);
 }
 
 #[test]
@@ -254,5 +254,5 @@ fn a_rename_is_not_skipped_because_each_name_is_on_another_copy() {
 #[test]
 fn an_rmdir_that_waits_through_an_outage_does_not_go_on_without_its_lock() {
     cov_mark::check!(change_of_names_has_outlived_its_lock);
-    check([145_749]);
+    check([869, 1479, 145_749]);
 }

@@ -110,7 +110,7 @@ impl Directories {
         let lookup = Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) };
         let rivals = rivals(&look_everywhere(root, set, &lookup, None).await);
         let rmdir = Rmdir { parent, flags: 0, name: name.clone(), xdata: internal_xdata() };
-        let removed = set.broadcast(root, |id| rivals[id].is_some(), &rmdir).await;
+        let removed = set.broadcast(&held.context(root), |id| rivals[id].is_some(), &rmdir).await;
         drop(held);
         for (id, rival) in rivals.iter() {
             if let (Some(gfid), Some(Err(_))) = (rival, &removed[id]) {
@@ -137,17 +137,19 @@ impl Directories {
             return;
         }
         let Ok(held) = self.locker.lock(LockRequest::namespace(set.get(home), parent, name)).await else { return };
-        let place = (parent, name.clone());
+        let (locked, place) = (&held.context(root), (parent, name.clone()));
         let (there, at_home) = tokio::join!(gfid_of(root, set.get(at), &place), gfid_of(root, set.get(home), &place));
         if there == Ok(Some(gfid))
             && at_home.is_ok_and(|other| other != Some(gfid))
-            && let Some(other) = name_apart(root, set.get(at), (parent, name), gfid).await
+            && let Some(other) = name_apart(locked, set.get(at), (parent, name), gfid).await
         {
             // Its other name must not draw it back.
             if let Some((old_parent, old_name)) = place_on(root, set.get(home), gfid).await {
                 let (new_name, xdata) = (other.clone(), internal_xdata());
                 drop(
-                    set.get(home).fop(root, Rename { old_parent, new_parent: parent, old_name, new_name, xdata }).await,
+                    set.get(home)
+                        .fop(locked, Rename { old_parent, new_parent: parent, old_name, new_name, xdata })
+                        .await,
                 );
             }
             drop(held);
@@ -240,12 +242,13 @@ impl Directories {
         // Until the new copies have their owner and mode, the empty part keeps other clients from spreading theirs.
         xdata.set(keys::XATTR_DHT, Value::ptr(Part::empty(view_commit(&view.layout)).encode().to_vec()));
         let mkdir = Mkdir { parent, mode: stat.mode & 0o7777, umask: 0, name: name.clone(), xdata: Some(xdata) };
-        set.broadcast(timeless, |id| missing(id) && elsewhere[id].is_none(), &mkdir).await;
+        let locked = &held.context(timeless);
+        set.broadcast(locked, |id| missing(id) && elsewhere[id].is_none(), &mkdir).await;
         let moves = elsewhere.iter().filter_map(|(id, place)| {
             let (old_parent, old_name) = place.clone()?;
             let (new_parent, new_name) = (parent, name.clone());
             let rename = Rename { old_parent, new_parent, old_name, new_name, xdata: internal_xdata() };
-            Some(set.get(id).fop(timeless, rename))
+            Some(set.get(id).fop(locked, rename))
         });
         futures::future::join_all(moves).await;
         for (old_parent, old_name) in elsewhere.iter().filter_map(|(_, place)| place.as_ref()) {
@@ -269,7 +272,8 @@ impl Directories {
     /// Writes a layout where there is none or a torn one, with the layout locked on every subvolume. `None`: the
     /// directory is gone.
     async fn heal_layout(&self, root: &Context, set: &Arc<Subvols>, gfid: Gfid) -> Outcome<Option<View>> {
-        let _held = self.locker.lock(layout_locks(set, gfid)).await?;
+        let held = self.locker.lock(layout_locks(set, gfid)).await?;
+        let root = &held.context(root);
         let replies = look_everywhere(root, set, &nameless(gfid), None).await;
         let Some(mut view) = View::new(replies, None) else { return Ok(None) };
         let found = view.layout.anomalies();
