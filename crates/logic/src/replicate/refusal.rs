@@ -71,6 +71,26 @@ fn beside_lost_copies(outcomes: &SubvolMap<Outcome>, witnesses: ChildSet, quorum
     is_certain.then_some(InformedRefusal { errno: Errno::EEXIST, witnesses: having, strayed: lost, is_certain })
 }
 
+/// Handles a new name that the copies in `refusing` have refused because the directory's layout has changed. The caller
+/// then makes it on another replica set, so no copy here may keep it. `None`: none can have it.
+pub fn of_layout(
+    outcomes: &SubvolMap<Outcome>,
+    refusing: ChildSet,
+    informed: ChildSet,
+    quorum: Quorum,
+) -> Option<InformedRefusal> {
+    let (made, witnesses) = (outcomes.select(|_, outcome| *outcome == Outcome::Done), refusing.and(informed));
+    let is_certain = !witnesses.is_empty() && quorum.is_met(witnesses.or(made), outcomes.len());
+    let lost = outcomes.select(|_, outcome| is_certain && *outcome == Outcome::Failed(Errno::ENOTCONN));
+    let (strayed, witnesses) = (made.or(lost), if is_certain { witnesses } else { refusing });
+    (!refusing.is_empty() && !strayed.is_empty()).then_some(InformedRefusal {
+        errno: Errno::EIO,
+        witnesses,
+        strayed,
+        is_certain,
+    })
+}
+
 /// Whether an errno says that a change of names was impossible, not that it went wrong.
 pub const fn is_refusal(errno: Errno) -> bool {
     matches!(
@@ -121,6 +141,22 @@ mod tests {
         assert_eq!(check(&[Done, EXISTS, EXISTS], &[1, 1, 1], Quorum::Auto), outvoted);
         assert_eq!(check(&[Done, Done, EXISTS], &[1, 1, 1], Quorum::Auto), None);
         assert_eq!(check(&[Done, EXISTS], &[1, 1], Quorum::None), None);
+    }
+
+    #[test]
+    fn a_copy_that_may_keep_a_misplaced_name_is_accused_only_by_an_informed_quorum() {
+        let (layout, lost) = (Failed(Errno::EIO), Failed(Errno::ENOTCONN));
+        let check = |outcomes: [Outcome; 3], informed: [u8; 3]| {
+            let refusing = outcomes.iter().map(|outcome| *outcome == layout).collect();
+            of_layout(&outcomes.to_vec().into(), refusing, set(&informed), Quorum::Auto)
+                .map(|refusal| (refusal.strayed, refusal.is_certain))
+        };
+        let last = set(&[0, 0, 1]);
+        assert_eq!(check([layout, layout, Done], [1, 1, 1]), Some((last, true)));
+        assert_eq!(check([layout, layout, lost], [1, 1, 1]), Some((last, true)));
+        assert_eq!(check([layout, layout, Done], [0, 0, 1]), Some((last, false)));
+        assert_eq!(check([layout, lost, lost], [1, 1, 1]), None);
+        assert_eq!(check([layout, layout, layout], [1, 1, 1]), None);
     }
 
     #[test]

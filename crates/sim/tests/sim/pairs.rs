@@ -256,3 +256,15 @@ fn an_rmdir_that_waits_through_an_outage_does_not_go_on_without_its_lock() {
     cov_mark::check!(change_of_names_has_outlived_its_lock);
     check([869, 1479, 145_749]);
 }
+
+#[test]
+fn a_name_that_goes_to_another_set_does_not_stay_on_a_sick_disk() {
+    cov_mark::check!(misplaced_name_may_stay_on_a_copy);
+    check([171_472]);
+}
+
+#[test]
+fn a_link_does_not_take_a_file_for_removed_while_its_contents_are_away() {
+    cov_mark::check!(only_the_arbiter_knows_a_linked_file);
+    check([188_264]);
+}

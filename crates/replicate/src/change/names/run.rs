@@ -65,7 +65,7 @@ impl NameChanges {
             _ => None,
         };
         let mut opened = OpenedByCreate::new(&self.fds, ctx, &replies);
-        self.undo.take_back_if_misplaced(ctx, &request, &mut replies).await;
+        let with_new_layout = self.undo.take_back_if_misplaced(ctx, &request, &mut replies).await;
         let good = self.informed.after(plan, &request, &replies, begun.informed, know_file).await;
         // If no copy is informed, a set with a quorum keeps that result and refuses the change; a set without one goes
         // on.
@@ -74,7 +74,11 @@ impl NameChanges {
         let informed = good.unwrap_or_else(|| self.children.everybody());
         // An uncertain refusal is honoured only for a new name, which can be undone. A rename cannot.
         let can_undo = matches!(request.made_and_removed(), (Some(_), None));
-        let refusal = refusal::find(&outcomes(&replies), informed, self.children.quorum);
+        let refusal = refusal::find(&outcomes(&replies), informed, self.children.quorum).or_else(|| {
+            let misplaced = refusal::of_layout(&outcomes(&replies), with_new_layout, informed, self.children.quorum)?;
+            cov_mark::hit!(misplaced_name_may_stay_on_a_copy);
+            Some(misplaced)
+        });
         if let Some(refusal) = refusal.filter(|refusal| refusal.is_certain || can_undo) {
             if informed.is_empty() {
                 cov_mark::hit!(quorum_of_accused_copies_has_the_name);

@@ -116,20 +116,28 @@ impl Undo {
     }
 
     /// Undoes a new name that a good copy has refused because the directory's layout has changed, and changes `replies`
-    /// to match. The others made it only because they lack the new layout, so they must not accuse that copy.
-    pub(crate) async fn take_back_if_misplaced(&self, ctx: &Context, request: &Request, replies: &mut Replies) {
+    /// to match. The others made it only because they lack the new layout, so they must not accuse that copy. Returns
+    /// the copies whose refusal counts.
+    pub(crate) async fn take_back_if_misplaced(
+        &self,
+        ctx: &Context,
+        request: &Request,
+        replies: &mut Replies,
+    ) -> ChildSet {
         let refusing = with_another_layout(replies);
         let made = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
-        let (Some(first), false) = (refusing.first(), made.is_empty()) else { return };
-        let (Some((parent, _)), _) = request.made_and_removed() else { return };
+        let (Some(first), false) = (refusing.first(), made.is_empty()) else { return refusing };
+        let (Some((parent, _)), _) = request.made_and_removed() else { return ChildSet::NONE };
         let known = Box::pin(self.copies.refresh(ctx, &self.copies.inodes.get(parent), None)).await;
         if known.is_ok_and(|known| known.readable.metadata.and(refusing).is_empty()) {
-            return;
+            return ChildSet::NONE;
         }
+        let counts = if was_there(request, made, replies) { ChildSet::NONE } else { refusing };
         for id in Box::pin(self.take_back_refused(ctx, request, replies, made)).await.iter() {
             cov_mark::hit!(misplaced_name_is_taken_back);
             replies[id] = replies[first].clone();
         }
+        counts
     }
 
     /// Removes a name and syncs its directory. Without the sync, a power cut could keep the name and lose its removal, although the
@@ -218,7 +226,12 @@ impl Undo {
             return Fate::Stays;
         };
         if known.readable.data.minus(gone).is_empty() {
-            return Fate::Gone;
+            // An arbiter never has the contents. They may be on a copy that is away.
+            let others = self.children.everybody().minus(made).minus(gone);
+            if !self.children.with_contents(made).is_empty() || others.is_empty() {
+                return Fate::Gone;
+            }
+            cov_mark::hit!(only_the_arbiter_knows_a_linked_file);
         }
         let changelogs = &self.copies.changelogs;
         let reports = changelogs.reports_of(gfid).await;
