@@ -4,16 +4,15 @@
 //! brick returns with a new disk session ([`mortar_types::DiskSession`]), they accuse it of every recent
 //! unsynced change that it had answered, before they use it again. If a directory is synced while a brick that changed
 //! names in it is away, the brick is accused immediately: this client may be gone when the brick returns.
-//!
-//! This module also remembers changes whose outcome is unknown and that no brick was left to mark: some copies may have
-//! them and others not. They are marked dirty when all bricks are up again.
 
+mod doubts;
 mod inherit;
 mod places;
 mod rescue;
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,6 +30,7 @@ use super::lost::{ANY_INODE, Evidence, Losses, NameResult, Rescue};
 use super::torn::{Grown, Mender};
 use crate::changelogs::Changelogs;
 use crate::scheme::{Fds, OpenFd};
+use doubts::Doubt;
 
 /// After this time every file system has committed by itself: ext4 after 5 s (`commit=`), XFS after 30 s (`xfssyncd_centisecs`),
 /// and dirty pages have been written (`vm.dirty_expire_centisecs`).
@@ -87,14 +87,6 @@ struct UnsyncedTable {
     lost: HashMap<SubvolId, Instant>,
     /// Some child has forgotten changes, and no child was up on which that could be recorded.
     is_owed: bool,
-}
-
-/// Changes of an inode with an unknown outcome.
-#[derive(Clone, Default)]
-struct Doubt {
-    contents: bool,
-    attributes: bool,
-    names: Vec<Bytes>,
 }
 
 /// The bounded memory of unsynced changes.
@@ -223,28 +215,6 @@ impl Memory {
         entry.evidence = evidence;
         entry.changes.join(changes);
     }
-
-    fn doubt(&self, gfid: Gfid, what: ChangedAspect<'_>) {
-        let mut state = self.state.lock();
-        if state.doubts.len() >= INODES_MAX && !state.doubts.contains_key(&gfid) {
-            return;
-        }
-        let doubt = state.doubts.entry(gfid).or_default();
-        match what {
-            ChangedAspect::Contents => doubt.contents = true,
-            ChangedAspect::Attributes => doubt.attributes = true,
-            ChangedAspect::Name(name) if !doubt.names.contains(name) => doubt.names.push(name.clone()),
-            ChangedAspect::Name(_) => {}
-        }
-    }
-
-    pub(crate) fn has_doubts(&self) -> bool {
-        !self.state.lock().doubts.is_empty()
-    }
-
-    fn take_doubts(&self) -> HashMap<Gfid, Doubt> {
-        std::mem::take(&mut self.state.lock().doubts)
-    }
 }
 
 pub(crate) struct Unsynced {
@@ -259,6 +229,9 @@ pub(crate) struct Unsynced {
     accusing: Arc<tokio::sync::RwLock<()>>,
     /// Whether the bricks' indexes list the names that a copy missed (`granular-entry-heal`).
     names_are_indexed: bool,
+    /// A task waits to mark the doubts.
+    will_settle: AtomicBool,
+    this: Weak<Self>,
 }
 
 impl Unsynced {
@@ -270,7 +243,18 @@ impl Unsynced {
     ) -> Arc<Self> {
         let (memory, losses, accusing) = Default::default();
         let mender = Mender::new(&children);
-        Arc::new(Self { children, fds, changelogs, memory, losses, mender, accusing, names_are_indexed })
+        Arc::new_cyclic(|this| Self {
+            children,
+            fds,
+            changelogs,
+            memory,
+            losses,
+            mender,
+            accusing,
+            names_are_indexed,
+            will_settle: AtomicBool::new(false),
+            this: Weak::clone(this),
+        })
     }
 
     /// Notes a change that the children in `done` have made and may not have on disk. `asked`: the sessions of their disks when
@@ -346,19 +330,10 @@ impl Unsynced {
         changes.forgotten(now, self.children.arbiters)
     }
 
-    /// Notes a change whose outcome is unknown and that no brick could mark.
-    pub(crate) fn doubt(&self, gfid: Gfid, what: ChangedAspect<'_>) {
-        self.memory.doubt(gfid, what);
-    }
-
     /// See [`Evidence::is_removed`].
     pub(crate) fn note_removed(&self, gfid: Gfid) {
         self.memory.note_removed(gfid);
         self.losses.forget_place(gfid, Instant::now());
-    }
-
-    pub(crate) fn has_doubts(&self) -> bool {
-        self.memory.has_doubts()
     }
 
     /// Notes that a file's contents and attributes are on the disks of the children in `synced`. Copies that missed the
@@ -528,18 +503,6 @@ impl Unsynced {
         }
     }
 
-    fn doubt_all(&self, gfid: Gfid, changes: &InodeChanges) {
-        if changes.contents.is_some() {
-            self.doubt(gfid, ChangedAspect::Contents);
-        }
-        if changes.attributes.is_some() {
-            self.doubt(gfid, ChangedAspect::Attributes);
-        }
-        for (name, _) in &changes.names {
-            self.doubt(gfid, ChangedAspect::Name(name));
-        }
-    }
-
     /// Records which copies may have forgotten what, on those of the `witnesses` that have it. Returns `false` if some of it could
     /// not be recorded.
     async fn accuse_forgetful(&self, gfid: Gfid, forgotten: &Forgotten, witnesses: ChildSet) -> bool {
@@ -590,31 +553,6 @@ impl Unsynced {
         let reports = self.changelogs.reports_on(gfid, others).await;
         let answered = others.filter(|id| matches!(reports[id], PresenceReport::Present(_)));
         keepers.or(answered.filter(|id| keepers.minus(answered).is_empty() && !is_accused(&reports, id, slot)))
-    }
-
-    /// Marks dirty the inodes that had changes with unknown outcomes. All children must be there.
-    pub(crate) async fn settle_doubts(&self) {
-        let up = self.children.everybody();
-        for (gfid, doubt) in self.memory.take_doubts() {
-            let slots = [
-                (Slot::Data, ChangedAspect::Contents, doubt.contents),
-                (Slot::Metadata, ChangedAspect::Attributes, doubt.attributes),
-            ];
-            for (slot, what, _) in slots.into_iter().filter(|(.., is_doubted)| *is_doubted) {
-                let marked =
-                    self.changelogs.mark(gfid, up, ChildSet::NONE, slot, Changelog::in_slot(slot, 1), None).await;
-                if self.changelogs.must_be_recorded(&marked).is_err() {
-                    // Bricks are down again: retry when they are back.
-                    self.doubt(gfid, what);
-                }
-            }
-            for name in doubt.names {
-                let marked = self.changelogs.doubt_name(gfid, &name).await;
-                if self.changelogs.must_be_recorded(&marked).is_err() {
-                    self.doubt(gfid, ChangedAspect::Name(&name));
-                }
-            }
-        }
     }
 }
 

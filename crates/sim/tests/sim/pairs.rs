@@ -264,6 +264,12 @@ fn a_name_that_goes_to_another_set_does_not_stay_on_a_sick_disk() {
 }
 
 #[test]
+fn a_change_that_two_sick_disks_cannot_mark_is_healed() {
+    cov_mark::check!(doubt_is_settled_without_a_reconnect);
+    check([174_830]);
+}
+
+#[test]
 fn a_link_does_not_take_a_file_for_removed_while_its_contents_are_away() {
     cov_mark::check!(only_the_arbiter_knows_a_linked_file);
     check([188_264]);
