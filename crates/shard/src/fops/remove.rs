@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_types::fop::{EntrylkCmd, Lookup, Stat};
-use mortar_types::{Context, Errno, Failure, Fd, Gfid, Iatt, Outcome, Reply, Request};
+use mortar_types::{Context, Errno, Failure, Fd, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
 
 use super::attributes::resized;
 use crate::format::{self, Form};
@@ -19,13 +19,14 @@ use crate::steps::locks::HeldLock;
 use crate::steps::markers::{self, Marker};
 use crate::steps::{pieces, sweep};
 
-pub(super) async fn remove(layer: &Arc<Layer>, ctx: &Context, request: Request) -> Outcome<Reply> {
+pub(super) async fn remove(layer: &Arc<Layer>, ctx: &Context, mut request: Request) -> Outcome<Reply> {
     let (parent, name) = match &request {
         Request::Unlink(r) => (r.parent, r.name.clone()),
         Request::Rename(r) => (r.new_parent, r.new_name.clone()),
         _ => return Err(Errno::EINVAL.into()),
     };
     let victim = victim(layer, ctx, parent, name).await?;
+    request.xdata_mut().get_or_insert_default().set(keys::IATT_IN_XATTR, Value::Int(1));
     let outcome = match victim {
         Some((stat, Some(marker))) => with_marker(layer, ctx, marker, stat.nlink, request).await,
         _ => layer.child.call(ctx, request).await,
@@ -34,6 +35,12 @@ pub(super) async fn remove(layer: &Arc<Layer>, ctx: &Context, request: Request) 
         layer.files.forget(stat.gfid);
     }
     let mut reply = outcome?;
+    let removed = reply.xdata_mut().as_mut().and_then(|xdata| xdata.remove(keys::IATT_IN_XATTR)?.as_iatt().copied());
+    if let Some(other) =
+        removed.filter(|other| other.is_regular() && victim.is_none_or(|(stat, _)| stat.gfid != other.gfid))
+    {
+        sweep_unforeseen(layer, other.gfid);
+    }
     if let Reply::RenameReply(reply) = &mut reply
         && reply.stat.is_regular()
     {
@@ -41,6 +48,16 @@ pub(super) async fn remove(layer: &Arc<Layer>, ctx: &Context, request: Request) 
         reply.stat = resized(layer, ctx, reply.stat, Fd::ANONYMOUS).await.unwrap_or_else(|_| Iatt::default());
     }
     Ok(reply)
+}
+
+/// For a file that another client has given the name after its lookup. Its size went with the base, so the sweep looks
+/// for pieces from the first on.
+fn sweep_unforeseen(layer: &Arc<Layer>, base: Gfid) {
+    cov_mark::hit!(another_file_was_removed);
+    let geometry = Geometry(layer.options.block_bytes);
+    layer.files.forget(base);
+    layer.sweeper.remember(Marker { base, geometry, size: geometry.start_of(1).saturating_add(1) });
+    sweep::wake(layer);
 }
 
 /// The base that a name leads to, and its marker if it may have pieces.
@@ -54,7 +71,7 @@ async fn victim(layer: &Layer, ctx: &Context, parent: Gfid, name: Bytes) -> Outc
         Ok(_) | Err(_) => return Ok(None),
     };
     let (geometry, size) = match form {
-        Form::Plain => return Ok(None),
+        Form::Plain => return Ok(Some((stat, None))),
         Form::Sharded { block_bytes, totals } => (Geometry(block_bytes), totals.bytes().max(stat.size)),
         Form::Damaged => {
             let geometry = Geometry(layer.options.block_bytes);

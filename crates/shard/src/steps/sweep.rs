@@ -30,7 +30,7 @@ const PAUSE_LONGEST: Duration = Duration::from_secs(600);
 pub(crate) struct Sweeper {
     is_started: AtomicBool,
     wanted: Arc<Notify>,
-    /// Files whose marker could not be written, as on a full disk.
+    /// Files that were removed without a marker, as on a full disk.
     unmarked: Arc<Mutex<BTreeMap<Gfid, Marker>>>,
 }
 

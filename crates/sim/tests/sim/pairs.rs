@@ -270,6 +270,12 @@ fn a_change_that_two_sick_disks_cannot_mark_is_healed() {
 }
 
 #[test]
+fn an_unlink_that_meets_another_file_leaves_no_pieces() {
+    cov_mark::check!(another_file_was_removed);
+    check([174_868]);
+}
+
+#[test]
 fn a_link_does_not_take_a_file_for_removed_while_its_contents_are_away() {
     cov_mark::check!(only_the_arbiter_knows_a_linked_file);
     check([188_264]);
