@@ -157,8 +157,9 @@ impl Fops for Lead {
         let now = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.used.store(now, Ordering::Relaxed);
         let graph = self.connected().await.ok_or(Errno::ENOTCONN)?;
-        // While a brick is away, each client decides itself which copies it may go on with.
-        if !graph.bricks().iter().all(|brick| brick.is_up()) {
+        // While a brick is away, each client decides itself which copies it may go on with. A file that the lead has
+        // made must still be closed, or the other bricks would keep it after its removal.
+        if !matches!(request, Request::Release(_)) && !graph.bricks().iter().all(|brick| brick.is_up()) {
             return Err(Errno::ENOTCONN.into());
         }
         graph.top.call(ctx, request).await

@@ -77,7 +77,10 @@ impl Lead {
 impl Fops for Lead {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         if !self.links.iter().all(|link| LinkHandle(Arc::clone(link)).is_up()) {
-            return Err(Errno::ENOTCONN.into());
+            if !matches!(request, Request::Release(_)) {
+                return Err(Errno::ENOTCONN.into());
+            }
+            cov_mark::hit!(lead_closes_a_file_without_a_brick);
         }
         self.set.call(ctx, request).await
     }

@@ -276,6 +276,12 @@ fn an_unlink_that_meets_another_file_leaves_no_pieces() {
 }
 
 #[test]
+fn a_lead_that_loses_a_brick_leaves_no_file_open() {
+    cov_mark::check!(lead_closes_a_file_without_a_brick);
+    check([178_049]);
+}
+
+#[test]
 fn a_link_does_not_take_a_file_for_removed_while_its_contents_are_away() {
     cov_mark::check!(only_the_arbiter_knows_a_linked_file);
     check([188_264]);
