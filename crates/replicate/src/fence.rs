@@ -102,7 +102,14 @@ impl Fences {
 
     /// Before `replies` are believed: fences the children that were not asked, or could not tell what they have.
     pub(crate) async fn fence_silent<T: Sync>(&self, replies: &Replies<T>) -> Outcome<()> {
-        self.fence_all_but(answered(replies)).await
+        let (heard, everybody) = (answered(replies), self.children.everybody());
+        let needs_ruling = self.witness.get().is_some() && !heard.is_empty() && heard != everybody;
+        if needs_ruling && heard.and(self.children.up()).is_empty() {
+            // This client has lost all children, which speaks against none of them.
+            cov_mark::hit!(last_answer_fences_nobody);
+            return Err(Errno::ENOTCONN.into());
+        }
+        self.fence_all_but(heard).await
     }
 
     /// Returns the verdict on a change, once the children that it leaves out are fenced. If one must not be fenced, the
