@@ -8,7 +8,7 @@ use mortar_set::locks::gate::Range;
 use mortar_set::locks::kept::LockKind;
 use mortar_types::fop::{Fsyncdir, Open, OpenReply, Truncate};
 use mortar_types::open_flags::{O_ACCMODE, O_TRUNC, O_WRONLY};
-use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply, Request};
+use mortar_types::{ChildSet, Context, Errno, Fd, Gfid, Outcome, Reply, Request};
 
 use super::data::{Change, DataChanges};
 use super::unsynced::Unsynced;
@@ -32,6 +32,7 @@ impl Opens {
         let up = self.children.up_quorum()?;
         let (gfid, flags) = (request.gfid, request.flags);
         let inode = self.inodes.get(gfid);
+        let mut good = ChildSet::NONE;
         if flags & (O_ACCMODE | O_TRUNC) == O_WRONLY && self.locks.may_keep() && !inode.data.is_contended() {
             // The reply to the lock tells which copies are good, so a split-brain is reported by the write instead.
             self.lock_ahead(&inode);
@@ -44,7 +45,8 @@ impl Opens {
                 // ENOENT and ESTALE pass: an unlinked file may still be open, and is opened again when the graph
                 // changes.
                 Err(failure) if !matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => return Err(failure),
-                Ok(_) | Err(_) => {}
+                Ok(known) => good = known.readable.data,
+                Err(_) => {}
             }
         }
         let is_shared = !ctx.pid.is_internal() && self.data.leads.may_lead(ctx, [&inode.data].into_iter());
@@ -53,10 +55,11 @@ impl Opens {
         }
         request.flags &= !O_TRUNC;
         let replies = self.children.broadcast(ctx, up, &request.into()).await;
-        let is_missing_somewhere = !mortar_set::locks::gone(&replies).is_empty();
+        let gone = mortar_set::locks::gone(&replies);
         let reply = self.fds.opened(ctx, Arc::clone(&inode), flags, false, replies)?;
-        if is_missing_somewhere && !ctx.pid.is_internal() {
-            Box::pin(self.close_if_removed(ctx, &inode, reply.fd)).await?;
+        if !gone.is_empty() && !ctx.pid.is_internal() {
+            let removed = Box::pin(self.check_not_removed(ctx, &inode, reply.fd, good, gone)).await;
+            removed.inspect_err(|_| self.fds.release(reply.fd))?;
         }
         if is_shared {
             self.fds.keep_spare(reply.fd);
@@ -80,13 +83,24 @@ impl Opens {
         Ok(reply.into())
     }
 
-    /// Fails with ESTALE if only copies that have missed the file's removal have opened it. The kernel then looks the
-    /// name up again, which it would not do for a read.
-    async fn close_if_removed(&self, ctx: &Context, inode: &Arc<Inode>, fd: Fd) -> Outcome<()> {
+    /// Fails with ESTALE if a removed file was opened on stale copies only. The kernel then looks the name up again, which
+    /// it would not do for a read. `good`: the copies that had the contents. `gone`: those that no longer have the file.
+    async fn check_not_removed(
+        &self,
+        ctx: &Context,
+        inode: &Arc<Inode>,
+        fd: Fd,
+        good: ChildSet,
+        gone: ChildSet,
+    ) -> Outcome<()> {
+        // Their accusations went with the file, so the other copies would now look good.
+        if !good.is_empty() && good.minus(gone).is_empty() {
+            cov_mark::hit!(good_copies_have_removed_an_opened_file);
+            return Err(Errno::ESTALE.into());
+        }
         match self.copies.refresh(ctx, inode, self.fds.get(fd)?.as_ref()).await {
             Err(failure) if failure.errno == Errno::ESTALE => {
                 cov_mark::hit!(stale_copy_alone_opens_no_removed_file);
-                self.fds.release(fd);
                 Err(failure)
             }
             _ => Ok(()),

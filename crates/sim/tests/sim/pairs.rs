@@ -292,3 +292,9 @@ fn a_link_does_not_take_a_file_for_removed_while_its_contents_are_away() {
     cov_mark::check!(only_the_arbiter_knows_a_linked_file);
     check([188_264]);
 }
+
+#[test]
+fn a_replaced_file_is_not_opened_on_its_unhealed_copy_alone() {
+    cov_mark::check!(good_copies_have_removed_an_opened_file);
+    check([189_195]);
+}
