@@ -1,13 +1,14 @@
 //! Requests that are not answered early. Each waits for the changes that it depends on, and then goes to the layer below.
 
-use mortar_logic::changes::Change;
+use bytes::Bytes;
+use mortar_logic::changes::{Change, Watch};
 use mortar_types::fop::{AckReply, ChangeReply, Ftruncate, Lk, LockType, Truncate};
 use mortar_types::open_flags::O_TRUNC;
 use mortar_types::{Context, Errno, Exclusivity, Fd, Gfid, Iatt, Outcome, Reply, Request};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::dependencies::Wait;
+use super::dependencies::{InodeOrName, Wait};
 use super::forecast::Lesson;
 use super::numbers::Epoch;
 use super::{Core, WriteBehindState};
@@ -17,6 +18,8 @@ struct Effects {
     change: Option<Change>,
     opens: Option<Opens>,
     lesson: Option<Lesson>,
+    /// For a lookup or listing with a lesson: the changes that end while it is under way.
+    watch: Option<Watch>,
 }
 
 impl Core {
@@ -97,11 +100,9 @@ impl Core {
     }
 
     fn effects_of(&self, ctx: &Context, request: &Request) -> Effects {
-        Effects {
-            change: Change::of(request),
-            opens: Opens::of(request),
-            lesson: if self.is_ever_alone() { Lesson::of(ctx, request) } else { None },
-        }
+        let lesson = if self.is_ever_alone() { Lesson::of(ctx, request) } else { None };
+        let watch = matches!(lesson, Some(Lesson::Found { .. } | Lesson::Listed { .. })).then(|| self.changes.watch());
+        Effects { change: Change::of(request), opens: Opens::of(request), lesson, watch }
     }
 
     /// Records the effects of a request after its reply. `epoch` is the epoch in which the request was sent.
@@ -117,6 +118,7 @@ impl Core {
         if let Some(lesson) = effects.lesson
             && state.known.epoch == epoch
             && self.child.sole() != Exclusivity::Nowhere
+            && effects.watch.is_none_or(|watch| !state.has_overtaken(&lesson, outcome, &watch))
         {
             state.known.learn(lesson, outcome, Instant::now());
         }
@@ -124,6 +126,26 @@ impl Core {
 }
 
 impl WriteBehindState {
+    /// Whether this client has changed a name in the reply to a lookup or listing since it was sent. The forecast knows
+    /// that name better than the reply.
+    fn has_overtaken(&self, lesson: &Lesson, outcome: &Outcome<Reply>, watch: &Watch) -> bool {
+        let look = watch.look();
+        if look.is_quiet() && self.queue.is_empty() {
+            return false;
+        }
+        let is_changed = |directory: Gfid, name: &Bytes| {
+            look.is_stale(directory, name, &Iatt::default())
+                || self.queue.is_used(&InodeOrName::Name(directory, name.clone()))
+        };
+        match (lesson, outcome) {
+            (Lesson::Found { parent, name }, _) => is_changed(*parent, name),
+            (Lesson::Listed { directory }, Ok(Reply::ReaddirpReply(reply))) => {
+                reply.entries.iter().any(|it| !it.stat.gfid.is_null() && is_changed(*directory, &it.entry.name))
+            }
+            _ => false,
+        }
+    }
+
     /// Drops from the forecast what a request is about to change.
     fn forget_what_changes(&mut self, request: &Request, change: Option<&Change>) {
         let Some(change) = change else { return };

@@ -12,7 +12,8 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use mortar_fakes::local::{DirectConnection, DirectoryBrick};
 use mortar_types::fop::{
-    Create, Fsync, Fsyncdir, Lookup, Mkdir, Open, Read, Rename, Rmdir, Setattr, Stat, Unlink, Write, setattr_valid,
+    Create, Fsync, Fsyncdir, Lookup, Mkdir, Open, Opendir, Read, Readdirp, Rename, Rmdir, Setattr, Stat, Unlink, Write,
+    setattr_valid,
 };
 use mortar_types::open_flags::{O_CREAT, O_RDWR};
 use mortar_types::{Along, Dict, Errno, Fd, FopKind, Gfid, Iatt, Pid, RecallGuard, Value, keys};
@@ -35,6 +36,8 @@ struct Slow {
     /// Requests for this file hang, as on a stalled disk.
     stalled: Mutex<Option<Gfid>>,
     flows: Notify,
+    /// The brick has read a directory. The reply waits for `flows`.
+    listed: Notify,
     /// The brick accepts contents with a CREATE, as Mortar's own bricks do.
     takes_sequences: AtomicBool,
 }
@@ -57,6 +60,10 @@ impl Fops for Slow {
             return Err(Errno::EDQUOT.into());
         }
         let mut reply = self.connection.call(ctx, request).await?;
+        if matches!(reply, Reply::ReaddirpReply(_)) {
+            self.listed.notify_one();
+            self.flows.notified().await;
+        }
         if let Some(sent) = sent_along {
             tell_first_contents(&mut reply, sent);
         }
@@ -100,6 +107,7 @@ impl Setting {
             refuses_next_rename: AtomicBool::new(false),
             stalled: Mutex::default(),
             flows: Notify::new(),
+            listed: Notify::new(),
             takes_sequences: AtomicBool::new(true),
         });
         let behind = WriteBehind::new(Utime::new("utime", false, Arc::clone(&slow) as Arc<dyn Fops>), || WINDOW_BYTES);
@@ -181,6 +189,30 @@ async fn a_sole_client_is_answered_while_the_brick_is_held_up() {
     assert_eq!(&reads.await.unwrap().data[..], b"hello");
     let nameless = Lookup { gfid: file.0, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
     assert_eq!(layer.fop(&ctx, nameless).await.unwrap().stat.size, 5);
+}
+
+/// An open with `O_TRUNC` of the old name would empty the renamed file.
+#[tokio::test]
+async fn a_listing_that_a_rename_overtakes_brings_no_name_back() {
+    let setting = Setting::new();
+    setting.warm_up().await;
+    let (layer, ctx, gfid) = (&setting.layer, ctx(), Gfid::ROOT);
+    // No rename is answered early before the bricks have allowed a removal.
+    layer.fop(&ctx, Unlink { parent: gfid, name: "first".into(), flags: 0, xdata: None }).await.unwrap();
+    let (file, _) = setting.create("a").await.unwrap();
+    setting.behind.all_done().await;
+    let fd = layer.fop(&ctx, Opendir { gfid, xdata: None }).await.unwrap().fd;
+    let renames = async {
+        setting.slow.listed.notified().await;
+        let (old_name, new_name) = ("a".into(), "b".into());
+        layer.fop(&ctx, Rename { old_parent: gfid, new_parent: gfid, old_name, new_name, xdata: None }).await.unwrap();
+        setting.slow.flows.notify_one();
+    };
+    let (listed, ()) =
+        tokio::join!(layer.fop(&ctx, Readdirp { gfid, fd, offset: 0, size: 4096, xdata: None }), renames);
+    assert!(listed.unwrap().entries.iter().any(|it| it.entry.name == "a"));
+    assert_eq!(setting.lookup("a").await, Err(Errno::ENOENT.into()));
+    assert_eq!(setting.lookup("b").await.unwrap().gfid, file);
 }
 
 /// The kernel caches a reply until a brick recalls it, but after a while bricks forget which clients know an inode.
