@@ -49,6 +49,8 @@ const RESTS_PER_SWEEP: u32 = 20;
 
 /// Extra wait between the two steps of lifting a fence, for requests that began while a client still trusted the fence.
 const LIFT_MARGIN: Duration = Duration::from_secs(1);
+// A healer whose lift was voided by the other one must not void that one's in turn.
+const _: () = assert!(FOUND_WITHIN.as_millis() > BELIEVED_FOR.as_millis() + LIFT_MARGIN.as_millis());
 
 /// One set that is kept healed. Dropping the handle's task ends it. The next sweep of any healer finishes what it
 /// was doing.
@@ -186,8 +188,10 @@ impl Worker {
     /// steps: in between, clients that were told of a fence ask again, and what they have changed without the brick is in
     /// the indexes of the others.
     async fn lift_fences(&self, pool: &witness::Pool) {
+        // The first step of one healer voids that of another, so more than the pair's two could take turns for ever.
+        let has_brick = self.homes().await.is_ok_and(|homes| homes.iter().any(|(_, node)| *node == self.node));
         // A brick that is down keeps its fence: GlusterFS's clients work without the brick only while it is fenced.
-        if !self.is_healed().await {
+        if !has_brick || !self.is_healed().await {
             return;
         }
         let fenced = match pool.fenced().await {

@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use mortar_testkit::lab::Lab;
 use mortar_testkit::needs::{self, Need};
 use mortar_testkit::wait;
+use rustix::process::Signal;
 
 use crate::cluster::{self, SPOOL};
 use crate::script::Script;
@@ -66,5 +67,37 @@ fn lose_both_in_turn(lab: &Lab) -> Result<()> {
     cluster::start_daemon(lab.host("gfs2"))?;
     cluster::healed(lab, LIMIT)?;
     ensure!(!writer.output().contains("Error"), "{}", writer.output());
+    lose_the_leader(lab)
+}
+
+#[test]
+fn healers_that_take_turns_lift_a_fence() {
+    if needs::met("healers_that_take_turns_lift_a_fence", &needs::LAB) {
+        cluster::must(mounted().and_then(|lab| heal_in_turns(&lab)));
+    }
+}
+
+/// The first step of one healer voids that of another. Here each healer of the pool takes it while the last one waits
+/// for its second step.
+fn heal_in_turns(lab: &Lab) -> Result<()> {
+    const TURN: Duration = Duration::from_millis(2400);
+    let servers = ["gfs1", "gfs2", "gfs3"].map(|name| lab.host(name));
+    let [gfs1, gfs2, _] = servers;
+    gfs2.kill_all();
+    lab.host("kolab").ok(&format!("echo mail | dd of={SPOOL}/0. conv=fsync"))?;
+    cluster::start_daemon(gfs2)?;
+    ensure!(wait::until(LIMIT, || gfs2.ok("grep mail /srv/gfs/brick/0.").is_ok()), "{}", cluster::logs(gfs1));
+    for server in servers {
+        ensure!(wait::until(LIMIT, || server.signal("heald", Signal::STOP) > 0), "{} has no healer", server.name());
+    }
+    // Every wait of the healers ends meanwhile.
+    std::thread::sleep(TURN * 2);
+    for server in servers {
+        server.signal("heald", Signal::CONT);
+        std::thread::sleep(TURN);
+    }
+    // The command keeps the healers from resting between their attempts.
+    let is_healed = "gluster volume heal imap0 && ! gluster volume heal imap0 info | grep 'Number of entries: [1-9]'";
+    ensure!(wait::until(LIMIT, || gfs1.ok(is_healed).is_ok()), "the fence stays\n{}", cluster::logs(gfs1));
     lose_the_leader(lab)
 }
