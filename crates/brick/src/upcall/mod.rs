@@ -294,7 +294,9 @@ impl PromiseLayer {
         let by = [ctx.client, self.author(ctx, &mut request).unwrap_or(ctx.client)];
         let believes = self.believes(ctx.client);
         let has_others = self.memory.lock().has_others(ctx.client, self.started.elapsed());
-        let victim = if has_others { self.victim(&request).await } else { None };
+        // Other processes of the same client may just have found the file that a rename replaces.
+        let is_rename = matches!(request, Request::Rename(_));
+        let victim = if has_others || is_rename { self.victim(&request).await } else { None };
         if let Some(victim) = victim {
             self.tell(by, &[Effect::new(victim, Recalled::NAME_GOES)]).await;
             self.hold_victim(ctx.client, &request, victim).await;

@@ -4,8 +4,8 @@
 //! * A client may open a file locally, without telling the bricks. It sends the OPEN when a brick tells it that the
 //!   file is about to lose a name. A client that is cut off misses that recall. A client may also know the file only
 //!   from another replica's listing, and get that replica's recall while this brick already removes the file.
-//! * A process that has found a file by its name opens it a moment later. If the file was replaced meanwhile, the kernel tries again only once, also on
-//!   the host that replaces it.
+//! * A process that has found a file by its name opens it a moment later. If the file was replaced meanwhile, the kernel
+//!   tries again only once, also on the host that replaces it.
 //!
 //! In all these cases the store keeps the files for some time.
 

@@ -240,8 +240,7 @@ async fn a_file_stays_for_a_moment_where_others_know_its_directory() {
 async fn a_replaced_file_stays_for_a_moment_for_the_processes_of_the_same_host() {
     let store = Arc::new(Holding::default());
     let layer = PromiseLayer::new(&locks_over(store.clone()), store.clone(), UpcallOptions::default());
-    let (one, other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
-    other.look(MADE).await;
+    let one = Mount::new(&layer, 1);
     let (old_parent, new_parent) = (Gfid::ROOT, Gfid::ROOT);
     let rename = Rename { old_parent, new_parent, old_name: "a".into(), new_name: "b".into(), xdata: None };
     one.layer.call(&one.ctx, rename.into()).await.unwrap();

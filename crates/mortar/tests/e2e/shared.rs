@@ -77,9 +77,22 @@ fn two_hosts_at_the_same_moment_keep_every_rule() {
         return;
     }
     cluster::must(mounted_twice().and_then(|(lab, _)| {
-        at_once::hold(&lab, "both", &at_once::RULES, || Ok(()))?;
+        at_once::hold(&lab, &HOSTS, "both", &at_once::RULES, || Ok(()))?;
         let dies = || signal_brick(lab.host("gfs2"), Signal::KILL);
-        at_once::hold(&lab, "dies", &at_once::RULES_WITH_FAULTS, dies)
+        at_once::hold(&lab, &HOSTS, "dies", &at_once::RULES_WITH_FAULTS, dies)
+    }));
+}
+
+/// A host that is alone answers changes before the bricks have them.
+#[test]
+fn the_processes_of_one_host_keep_every_rule() {
+    let wanted = [&needs::LAB[..], &[Need::Program("python3", "python3")]];
+    if !needs::met("the_processes_of_one_host_keep_every_rule", &wanted.concat()) {
+        return;
+    }
+    cluster::must(cluster::imap0().and_then(|lab| {
+        cluster::mount_at(&lab, HOSTS[0], PLACE)?;
+        at_once::hold(&lab, &HOSTS[..1], "alone", &at_once::RULES, || Ok(()))
     }));
 }
 
