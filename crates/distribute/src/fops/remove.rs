@@ -187,14 +187,15 @@ impl Removals {
         victim: &Iatt,
     ) -> Outcome<()> {
         let Ok(dir) = self.directories.read(root, name.0).await else { return Ok(()) };
-        let _held = match dir.hashed(&name.1) {
+        let held = match dir.hashed(&name.1) {
             Some(home) if !Arc::ptr_eq(dir.set.get(home), from) => {
                 self.locker.lock(LockRequest::namespace(dir.set.get(home), name.0, &name.1)).await.ok()
             }
             _ if self.directories.may_be_moving(&dir) => None,
             _ => return Ok(()),
         };
-        remove_copies(root, &dir, name, victim, &self.old_sources).await
+        let root = held.as_ref().map_or_else(|| root.clone(), |held| held.context(root));
+        remove_copies(&root, &dir, name, victim, &self.old_sources).await
     }
 
     /// The subvolume that has the data of `gfid`, asked after an unlink has removed what may have been only a link
