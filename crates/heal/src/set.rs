@@ -33,6 +33,8 @@ pub struct ReplicaSet {
     pub arbiter: Option<SubvolId>,
     /// How many copies an acknowledged change is on, with a client quorum.
     pub quorum: Option<usize>,
+    /// The pool is the witness of the two copies.
+    pub is_witnessed: bool,
     /// Names that changed are in the index (`cluster.granular-entry-heal`); otherwise directories are compared whole.
     pub granular: bool,
     pub algorithm: Algorithm,
@@ -79,6 +81,7 @@ impl ReplicaSet {
             volume_id: self.volume_id,
             arbiter: self.arbiter,
             quorum: self.quorum,
+            is_witnessed: self.is_witnessed,
             granular: self.granular,
             algorithm: self.algorithm,
             policy,

@@ -92,6 +92,7 @@ pub fn replica_set(section: &VolfileVolume, children: SubvolMap<Arc<dyn Fops>>) 
     Ok(ReplicaSet {
         arbiter: (options.arbiter_count > 0).then(|| SubvolId(children.len() - 1)),
         quorum: quorum(options.quorum, children.len()),
+        is_witnessed: options.witness,
         name: options.name,
         keys: options.keys,
         children,

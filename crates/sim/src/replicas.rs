@@ -67,6 +67,7 @@ impl Replicas {
             volume_id: VOLUME_ID,
             arbiter: self.scenario.arbiter().map(SubvolId),
             quorum: (count > 2).then_some(count / 2 + 1),
+            is_witnessed: false,
             granular: true,
             algorithm: Algorithm::Auto,
             policy: Resolve::Leave,

@@ -235,7 +235,8 @@ impl SetsPlay {
             HEALING + replicas.number,
             LinkOptions { plant: None, promises: false, is_healer: true, ..self.link_options },
         );
-        let set = Arc::new(replicas.healer(handles(&links[replicas.bricks()])));
+        let set = replicas.healer(handles(&links[replicas.bricks()]));
+        let set = Arc::new(ReplicaSet { is_witnessed: self.pool.is_some(), ..set });
         Healer { replicas, links, set, bricks: self.bricks[replicas.bricks()].to_vec() }
     }
 

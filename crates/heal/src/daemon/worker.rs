@@ -361,6 +361,7 @@ mod tests {
             volume_id: VOLUME_ID.0,
             arbiter: None,
             quorum: None,
+            is_witnessed: false,
             granular: true,
             algorithm: Algorithm::Auto,
             policy: Resolve::Leave,

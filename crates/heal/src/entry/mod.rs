@@ -93,6 +93,12 @@ pub(crate) async fn heal_name_from(
     Ok(heal.verdict())
 }
 
+/// See [`NameHeal::unfilled`].
+pub(crate) fn unfilled(session: &Session<'_>, looks: &CopyStates) -> ChildSet {
+    let crawl = looks.matrix(Slot::Data);
+    session.there.filter(|child| session.set.is_witnessed && crawl.all_accusers(child) != 0)
+}
+
 /// A directory being healed.
 struct EntryHeal<'a> {
     session: &'a Session<'a>,
@@ -108,8 +114,8 @@ struct EntryHeal<'a> {
     right_is_synced: bool,
     /// New files that the last batch copied. They are still locked on their sources.
     brought: Vec<LockedNewFile>,
-    /// Names to heal after the batches: those that were put off, and the new ones (`NAME.GFID`) of directories that shared
-    /// a name with another inode.
+    /// Names to heal after the batches: those that were put off, and the new ones (`NAME.GFID`) of inodes that shared
+    /// a name with another one.
     next: Vec<Bytes>,
     /// Names that lead to different inodes on different children.
     conflicts: Vec<(Bytes, Conflict)>,
@@ -293,10 +299,11 @@ impl<'a> EntryHeal<'a> {
         looks.complete()?;
         let direction = merge_if_clean(self.direction(&looks)?, self.session.there);
         let (unfinished, outvoted, uneven) = (unfinished(&looks), self.outvoted(&looks), self.uneven(&looks));
-        let (session, dir, direction) = (self.session, self.dir, &direction);
+        let (session, dir, direction, unfilled) = (self.session, self.dir, &direction, unfilled(self.session, &looks));
         let found = find_all(session, dir, batch, &mut self.is_small).await;
         let beside = SiblingInodes::found(&found);
-        let one = |name, beside| NameHeal { session, dir, direction, unfinished, outvoted, uneven, name, beside };
+        let one =
+            |name, beside| NameHeal { session, dir, direction, unfinished, outvoted, uneven, unfilled, name, beside };
         let decided = join_all(batch.iter().zip(&found).map(|(name, found)| one(name, &beside).decide(found))).await;
         let (mut right, mut left, mut come, mut go) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for ((name, found), decided) in batch.iter().zip(&found).zip(decided) {
@@ -367,8 +374,8 @@ impl<'a> EntryHeal<'a> {
         };
         let (session, dir, direction, beside) = (self.session, self.dir, &direction, &SiblingInodes::default());
         let uneven = if source.is_some() { ChildSet::NONE } else { self.uneven(&looks) };
-        let one =
-            NameHeal { session, dir, direction, unfinished, outvoted: self.outvoted(&looks), uneven, name, beside };
+        let (outvoted, unfilled) = (self.outvoted(&looks), unfilled(self.session, &looks));
+        let one = NameHeal { session, dir, direction, unfinished, outvoted, uneven, unfilled, name, beside };
         let found = find(session, dir, name).await;
         match one.decide(&found).await? {
             Decided::Right => {}

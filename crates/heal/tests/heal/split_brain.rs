@@ -327,6 +327,34 @@ async fn of_two_directories_with_one_name_the_loser_gets_another() {
 }
 
 #[tokio::test]
+async fn with_a_witness_a_file_that_was_made_in_an_unfilled_copy_keeps_its_name() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = diverge(
+        async |f| f.mkdir("dir").await,
+        async |f| f.create("dir/both", b"first").await,
+        async |f| f.create("dir/both", b"second").await,
+    )
+    .await;
+    let gfid = |path| Gfid(xattr(&cluster.bricks[0].root.join(path), "trusted.gfid").unwrap().try_into().unwrap());
+    let (dir, loser) = (gfid("dir"), gfid("dir/both"));
+    let sweep_with = async |is_witnessed| {
+        sweep(&ReplicaSet { is_witnessed, ..cluster.set() }).await;
+        content(&cluster, "dir/both")
+    };
+    let split = [&b"first"[..], b"second"];
+    assert_eq!(sweep_with(true).await, split, "the split may be older than the witness");
+    cluster.accuse_on(dir, 0, 1).await;
+    assert_eq!(sweep_with(false).await, split, "both files may have been synced");
+    sweep_with(true).await;
+    heal(&cluster).await;
+    assert_healed(&cluster);
+    assert_eq!(content(&cluster, "dir/both"), [b"second"; 2]);
+    assert_eq!(content(&cluster, &format!("dir/both.{loser}")), [b"first"; 2]);
+}
+
+#[tokio::test]
 async fn a_whole_brick_can_be_chosen() {
     if !crate::can_run() {
         return;
