@@ -298,3 +298,15 @@ fn a_replaced_file_is_not_opened_on_its_unhealed_copy_alone() {
     cov_mark::check!(good_copies_have_removed_an_opened_file);
     check([189_195]);
 }
+
+#[test]
+fn a_directory_that_is_used_before_the_heal_has_filled_it_does_not_split() {
+    cov_mark::check!(name_made_in_an_unfilled_copy_wins);
+    check([201_229]);
+}
+
+#[test]
+fn a_directory_that_is_made_again_without_a_quorum_stays_empty() {
+    cov_mark::check!(directory_made_again_accuses_its_former_copy);
+    check([211_993]);
+}

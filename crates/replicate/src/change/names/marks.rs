@@ -7,10 +7,10 @@ use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::informed::PresenceReport;
 use mortar_logic::replicate::refusal::InformedRefusal;
 use mortar_logic::replicate::unsynced::ChangedAspect;
-use mortar_logic::replicate::verdict::{self, Answer, Mark, Verdict};
+use mortar_logic::replicate::verdict::{self, Answer, Mark, NewInode, Verdict};
 use mortar_set::all_children::Replies;
 use mortar_set::children::Children;
-use mortar_types::{ChildSet, Dict, Errno, Gfid, Outcome, Value, keys};
+use mortar_types::{ChildSet, Dict, Errno, Gfid, Outcome, Reply, Value, keys};
 
 use super::Plan;
 use super::run::new_gfid;
@@ -154,6 +154,21 @@ impl NameMarks {
         let done = refusal.witnesses.or(refusal.strayed);
         let verdict = Verdict { answer: Answer::Error(refusal.errno), done, mark: Mark::StayDirty };
         self.settle(plan, &verdict, marks, replies).await
+    }
+
+    /// After a MKDIR without a quorum: the `informed` copies that have made the directory accuse the stale ones that had
+    /// the name. Distribute makes a half-removed directory again with its gfid. A copy that has missed the removal still
+    /// has the former contents, and would pass for an equal.
+    pub(crate) async fn accuse_former(&self, informed: ChildSet, replies: &Replies) {
+        let made = replies.select(|id, reply| informed[id] && matches!(reply, Some(Ok(_))));
+        let had = replies.select(|_, reply| matches!(reply, Some(Err(failure)) if failure.errno == Errno::EEXIST));
+        let Some(Some(Ok(Reply::EntryReply(new)))) = made.first().map(|id| &replies[id]) else { return };
+        if had.is_empty() || !had.and(informed).is_empty() {
+            return;
+        }
+        cov_mark::hit!(directory_made_again_accuses_its_former_copy);
+        let pending = verdict::new_inode_accusations(had, replies.len(), NewInode::Directory);
+        self.changelogs.mark_with(new.stat.gfid, made, &pending, Changelog::CLEAN, None).await;
     }
 
     /// Records which copies missed the change. Must finish before the caller gets its reply.

@@ -105,6 +105,9 @@ impl NameChanges {
         {
             verdict.answer = Answer::Error(Box::pin(self.undo.take_back_unplaced(ctx, &request, &replies)).await);
         }
+        if verdict.mark == Mark::StayDirty && matches!(request, Request::Mkdir(_)) && terms.quorum.is_configured() {
+            Box::pin(self.marks.accuse_former(informed, &replies)).await;
+        }
         let removed = removed.or_else(|| told_removed(&replies));
         if verdict.done != self.children.everybody() {
             self.last_names.doubt_link_count(&request, removed);
