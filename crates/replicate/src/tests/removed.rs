@@ -1,6 +1,7 @@
 //! Names whose creation or removal a brick has missed.
 
 use super::*;
+use mortar_fakes::Fault;
 use mortar_set::SetLayer as _;
 
 /// A file whose removal the second brick has missed, and a client that has not seen it yet.
@@ -50,4 +51,53 @@ async fn a_name_that_a_brick_has_missed_is_counted_although_the_file_has_changed
         let reply = client.fop(Stat { gfid, xdata: None }).await.unwrap();
         assert_eq!(reply.stat.nlink, 2, "read from {preferred}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_its_good_copy_has_removed_is_not_opened_on_the_unhealed_one() {
+    cov_mark::check!(good_copies_have_removed_an_opened_file);
+    let volume = Volume::new(2);
+    let (client, other) = (volume.client(), volume.client());
+    let file = client.file("a").await;
+    volume.bricks[1].set_up(false);
+    client.write(file, 0, "new").await.unwrap();
+    client.release(file).await;
+    client.layer.quiesce().await;
+    volume.bricks[1].set_up(true);
+    other.lookup(Gfid::ROOT, "a").await.unwrap();
+    let good = volume.bricks[0].connect() as Arc<dyn Fops>;
+    good.fop(&client.ctx, Unlink { parent: Gfid::ROOT, name: "a".into(), flags: 0, xdata: None }).await.unwrap();
+    assert_eq!(other.open(file.0, 0).await.unwrap_err().errno, Errno::ESTALE);
+}
+
+fn mkdir_as(gfid: Gfid) -> Mkdir {
+    let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
+    Mkdir { parent: Gfid::ROOT, mode: 0o755, umask: 0, name: "d".into(), xdata }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_name_is_refused_only_if_it_can_be_taken_back() {
+    for (rmdir, errno) in [(Fault::None, Errno::EEXIST), (Fault::Fail(Errno::EIO), Errno::EIO)] {
+        let volume = Volume::new(2);
+        let (client, first) = (volume.client(), volume.bricks[0].connect() as Arc<dyn Fops>);
+        first.fop(&client.ctx, mkdir_as(Gfid([7; 16]))).await.unwrap();
+        volume.bricks[1].set_plan(move |call| if call.request.kind() == FopKind::Rmdir { rmdir } else { Fault::None });
+        assert_eq!(client.fop(mkdir_as(Gfid([8; 16]))).await.unwrap_err().errno, errno);
+        assert_eq!(volume.bricks[1].at(&["d"]).is_some(), errno == Errno::EIO);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_directory_that_is_made_again_without_a_quorum_accuses_its_former_copy() {
+    let volume = Volume::new(3);
+    let client = volume.client();
+    let dir = client.mkdir(Gfid::ROOT, "d").await.unwrap();
+    client.layer.quiesce().await;
+    volume.bricks[0].set_up(false);
+    client.fop(Rmdir { parent: Gfid::ROOT, flags: 0, name: "d".into(), xdata: None }).await.unwrap();
+    client.layer.quiesce().await;
+    volume.bricks[0].set_up(true);
+    volume.bricks[1].set_up(false);
+    assert_eq!(client.fop(mkdir_as(dir)).await.unwrap_err().errno, Errno::EIO);
+    assert_eq!(volume.counters(2, &["d"], PENDING[0]), "00000001 00000001 00000001");
 }

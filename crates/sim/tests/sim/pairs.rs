@@ -240,12 +240,6 @@ fn a_file_moves_back_to_the_source_that_a_power_cut_has_left() {
 }
 
 #[test]
-fn a_create_is_not_refused_if_its_name_stays() {
-    cov_mark::check!(refused_name_cannot_be_taken_back);
-    check([131_996, 145_081]);
-}
-
-#[test]
 fn a_rename_is_not_skipped_because_each_name_is_on_another_copy() {
     cov_mark::check!(rename_waits_while_copies_disagree_on_the_name);
     check([146_186]);
@@ -291,12 +285,6 @@ fn a_mount_that_loses_all_bricks_has_none_fenced() {
 fn a_link_does_not_take_a_file_for_removed_while_its_contents_are_away() {
     cov_mark::check!(only_the_arbiter_knows_a_linked_file);
     check([188_264]);
-}
-
-#[test]
-fn a_replaced_file_is_not_opened_on_its_unhealed_copy_alone() {
-    cov_mark::check!(good_copies_have_removed_an_opened_file);
-    check([189_195]);
 }
 
 #[test]
