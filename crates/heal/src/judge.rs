@@ -8,7 +8,7 @@ use mortar_logic::replicate::changelog::Slot;
 use mortar_types::{ChildSet, Dict, Errno, FopKind, Gfid, Pid, SubvolId, Value, keys};
 
 use crate::calls::nameless;
-use crate::entry::{seen, unfilled};
+use crate::entry::seen;
 use crate::error::SplitBrain;
 use crate::healable::Judgement;
 use crate::inode::Need;
@@ -111,8 +111,7 @@ async fn inspect(
     }
     let mut entry_split = false;
     if need.entry {
-        let direction = entry::decide(&direction(Slot::Entry), answered);
-        let conflicts = conflicts(session, gfid, &direction, unfilled(session, &looks)).await;
+        let conflicts = conflicts(session, gfid, &entry::decide(&direction(Slot::Entry), answered)).await;
         if !conflicts.is_empty() {
             entry_split = true;
             why = Some(Error::SplitBrain(SplitBrain::Names(conflicts)));
@@ -142,12 +141,7 @@ fn unanswered(looks: &CopyStates) -> Option<Error> {
 }
 
 /// Names that a merge could not settle.
-async fn conflicts(
-    session: &Session<'_>,
-    dir: Gfid,
-    direction: &entry::EntryDecision,
-    unfilled: ChildSet,
-) -> Vec<(Bytes, Conflict)> {
+async fn conflicts(session: &Session<'_>, dir: Gfid, direction: &entry::EntryDecision) -> Vec<(Bytes, Conflict)> {
     if !matches!(direction, entry::EntryDecision::Merge { .. }) {
         return Vec::new();
     }
@@ -162,7 +156,7 @@ async fn conflicts(
         let conflict = match name::decide(direction, &seen) {
             Ok(_) | Err(Conflict::NoAnswer { .. }) => None,
             Err(Conflict::Gfid { .. } | Conflict::Type { .. }) if direction.is_among_equals(session.set.all()) => None,
-            Err(conflict) => name::settle_unfilled(direction, unfilled, &seen).is_none().then_some(conflict),
+            Err(conflict) => Some(conflict),
         };
         conflicts.extend(conflict.map(|conflict| (name, conflict)));
     }

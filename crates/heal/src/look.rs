@@ -236,7 +236,19 @@ impl Session<'_> {
         accused: ChildSet,
         slots: &[Slot],
     ) -> Result<(), Error> {
-        let mark = slots.iter().fold(Changelog::CLEAN, |mark, slot| mark.plus(Changelog::in_slot(*slot, 1)));
+        self.accuse_by(1, gfid, witnesses, accused, slots).await
+    }
+
+    /// As [`Self::accuse`], with this count.
+    pub(crate) async fn accuse_by(
+        &self,
+        count: u32,
+        gfid: Gfid,
+        witnesses: ChildSet,
+        accused: ChildSet,
+        slots: &[Slot],
+    ) -> Result<(), Error> {
+        let mark = slots.iter().fold(Changelog::CLEAN, |mark, slot| mark.plus(Changelog::in_slot(*slot, count)));
         let pending =
             SubvolMap::from_fn(
                 self.set.children.len(),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mortar_logic::heal::undo::Correction;
-use mortar_logic::replicate::changelog::Slot;
+use mortar_logic::replicate::changelog::{Slot, TENTATIVE};
 use mortar_types::fop::{Link, Lookup, Mkdir, Mknod, Readlink, Rename, Symlink};
 use mortar_types::{
     ChildSet, Context, Dict, Errno, FileType, FopKind, Gfid, Iatt, SubvolId, SubvolMap, TimeFlags, Value, keys,
@@ -47,6 +47,8 @@ pub(super) struct Maker<'a> {
     pub(super) witnesses: ChildSet,
     /// No copy of the directory has missed a change, so no mark leads to the other name of a half-made rename.
     pub(super) is_among_equals: bool,
+    /// The sinks that are accused only [tentatively](TENTATIVE).
+    pub(super) tentative: ChildSet,
 }
 
 impl Maker<'_> {
@@ -103,7 +105,7 @@ impl Maker<'_> {
                     FileType::Directory => &[Slot::Metadata, Slot::Entry, Slot::Data],
                     _ => &[Slot::Metadata],
                 };
-                self.session.accuse(gfid, self.witnesses, ChildSet::only(sink), slots).await?;
+                self.session.accuse_by(self.count(sink), gfid, self.witnesses, ChildSet::only(sink), slots).await?;
                 self.make_new(sink, kind).await?;
                 self.warn_of_empty(sink, sinks, slots).await?;
                 if kind == FileType::Regular {
@@ -112,6 +114,15 @@ impl Maker<'_> {
                 Ok(Made::New)
             }
         }
+    }
+
+    /// The count with which the sink is accused of being empty.
+    fn count(&self, sink: SubvolId) -> u32 {
+        if !self.tentative[sink] {
+            return 1;
+        }
+        cov_mark::hit!(lost_inode_is_accused_tentatively);
+        TENTATIVE
     }
 
     /// Lets the new inodes of several sinks accuse each other. Together they may be a quorum, and a client that lacks the
@@ -148,8 +159,8 @@ impl Maker<'_> {
         if copy.stat.size > 0 {
             cov_mark::hit!(heal_names_a_file_that_was_only_open);
         }
-        let withdrawal =
-            Correction { pending: SubvolMap::from_fn(children, |child| -i32::from(child == sink)), dirty: 0 };
+        let taken_back = |child| if child == sink { -self.count(sink).cast_signed() } else { 0 };
+        let withdrawal = Correction { pending: SubvolMap::from_fn(children, taken_back), dirty: 0 };
         let corrections = |slot| {
             let behind = self.witnesses.filter(|witness| copy.counters.accuses(witness, slot));
             (slot, SubvolMap::from_fn(children, |child| behind[child].then(|| withdrawal.clone())))

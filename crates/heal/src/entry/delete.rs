@@ -76,7 +76,7 @@ async fn remove(session: &Session<'_>, dir: Gfid, name: &Bytes, victim: Victim, 
     ignore_missing(gone)
 }
 
-/// Renames an inode that loses its name to another one to `NAME.GFID`, so that people find its contents.
+/// Renames a directory that loses its name to another inode to `NAME.GFID`, so that people find its contents.
 pub(super) async fn name_apart(
     session: &Session<'_>,
     dir: Gfid,
@@ -89,7 +89,7 @@ pub(super) async fn name_apart(
     let request = Rename { old_parent: dir, new_parent: dir, old_name, new_name: new_name.clone(), xdata };
     session.must(sink, request).await?;
     let (old, new) = (name.escape_ascii(), new_name.escape_ascii());
-    tracing::warn!(%dir, %old, %new, "two inodes had one name, and one of them got another");
+    tracing::warn!(%dir, %old, %new, "two directories had one name, and one of them got another");
     Ok(new_name)
 }
 

@@ -20,7 +20,7 @@ use futures::future::join_all;
 use mortar_logic::distribute::crashed::Crashed;
 use mortar_logic::distribute::layout::Part;
 use mortar_logic::heal::Matrix;
-use mortar_logic::heal::entry::{EntryDecision, decide, needs_full_crawl};
+use mortar_logic::heal::entry::{EntryDecision, decide, lacking_only_unsynced, needs_full_crawl};
 use mortar_logic::heal::name::Conflict;
 use mortar_logic::replicate::changelog::Slot;
 use mortar_types::fop::Setxattr;
@@ -93,12 +93,6 @@ pub(crate) async fn heal_name_from(
     Ok(heal.verdict())
 }
 
-/// See [`NameHeal::unfilled`].
-pub(crate) fn unfilled(session: &Session<'_>, looks: &CopyStates) -> ChildSet {
-    let crawl = looks.matrix(Slot::Data);
-    session.there.filter(|child| session.set.is_witnessed && crawl.all_accusers(child) != 0)
-}
-
 /// A directory being healed.
 struct EntryHeal<'a> {
     session: &'a Session<'a>,
@@ -114,8 +108,8 @@ struct EntryHeal<'a> {
     right_is_synced: bool,
     /// New files that the last batch copied. They are still locked on their sources.
     brought: Vec<LockedNewFile>,
-    /// Names to heal after the batches: those that were put off, and the new ones (`NAME.GFID`) of inodes that shared
-    /// a name with another one.
+    /// Names to heal after the batches: those that were put off, and the new ones (`NAME.GFID`) of directories that shared
+    /// a name with another inode.
     next: Vec<Bytes>,
     /// Names that lead to different inodes on different children.
     conflicts: Vec<(Bytes, Conflict)>,
@@ -276,6 +270,12 @@ impl<'a> EntryHeal<'a> {
         self.session.there.filter(|child| follows_crash && marks.all_accusers(child) == 0)
     }
 
+    /// See [`NameHeal::tentative`].
+    fn tentative(&self, looks: &CopyStates) -> ChildSet {
+        let lacking = lacking_only_unsynced(&looks.matrix(Slot::Entry), &looks.matrix(Slot::Data));
+        lacking.filter(|_| self.session.set.is_witnessed)
+    }
+
     async fn locked_batch(&mut self, lock: &Lock, names: &Names, batch: &[Bytes]) -> Result<(), Error> {
         if self.found_right && !self.right_is_synced {
             self.sync().await.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))?;
@@ -299,11 +299,11 @@ impl<'a> EntryHeal<'a> {
         looks.complete()?;
         let direction = merge_if_clean(self.direction(&looks)?, self.session.there);
         let (unfinished, outvoted, uneven) = (unfinished(&looks), self.outvoted(&looks), self.uneven(&looks));
-        let (session, dir, direction, unfilled) = (self.session, self.dir, &direction, unfilled(self.session, &looks));
+        let (session, dir, direction, tentative) = (self.session, self.dir, &direction, self.tentative(&looks));
         let found = find_all(session, dir, batch, &mut self.is_small).await;
         let beside = SiblingInodes::found(&found);
         let one =
-            |name, beside| NameHeal { session, dir, direction, unfinished, outvoted, uneven, unfilled, name, beside };
+            |name, beside| NameHeal { session, dir, direction, unfinished, outvoted, uneven, tentative, name, beside };
         let decided = join_all(batch.iter().zip(&found).map(|(name, found)| one(name, &beside).decide(found))).await;
         let (mut right, mut left, mut come, mut go) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for ((name, found), decided) in batch.iter().zip(&found).zip(decided) {
@@ -374,8 +374,8 @@ impl<'a> EntryHeal<'a> {
         };
         let (session, dir, direction, beside) = (self.session, self.dir, &direction, &SiblingInodes::default());
         let uneven = if source.is_some() { ChildSet::NONE } else { self.uneven(&looks) };
-        let (outvoted, unfilled) = (self.outvoted(&looks), unfilled(self.session, &looks));
-        let one = NameHeal { session, dir, direction, unfinished, outvoted, uneven, unfilled, name, beside };
+        let (outvoted, tentative) = (self.outvoted(&looks), self.tentative(&looks));
+        let one = NameHeal { session, dir, direction, unfinished, outvoted, uneven, tentative, name, beside };
         let found = find(session, dir, name).await;
         match one.decide(&found).await? {
             Decided::Right => {}

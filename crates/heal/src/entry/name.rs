@@ -5,8 +5,7 @@ use mortar_logic::heal::Resolve;
 use mortar_logic::heal::data::Copy;
 use mortar_logic::heal::entry::EntryDecision;
 use mortar_logic::heal::name::{
-    Conflict, NameOnChild, NamePlan, decide, removal_by_quorum, replacement_by_quorum, settle, settle_undone,
-    settle_unfilled, survivor,
+    Conflict, NameOnChild, NamePlan, decide, removal_by_quorum, replacement_by_quorum, settle, settle_undone, survivor,
 };
 use mortar_types::{ChildSet, Errno, FileType, FopKind, Gfid, Iatt, SubvolId, SubvolMap};
 
@@ -32,8 +31,8 @@ pub(super) struct NameHeal<'a> {
     pub(super) outvoted: ChildSet,
     /// See [`survivor`].
     pub(super) uneven: ChildSet,
-    /// See [`settle_unfilled`].
-    pub(super) unfilled: ChildSet,
+    /// See [`create::Maker::tentative`].
+    pub(super) tentative: ChildSet,
     pub(super) name: &'a Bytes,
     pub(super) beside: &'a SiblingInodes,
 }
@@ -59,7 +58,7 @@ pub(super) struct NameOutcome {
     pub(super) linked: Vec<(SubvolId, Gfid)>,
     /// The children on which a change failed, with the errors.
     pub(super) failures: Vec<(SubvolId, Error)>,
-    /// The new name (`NAME.GFID`) of an inode that shared this name with another one. It is healed next.
+    /// The new name (`NAME.GFID`) of a directory that shared this name with another inode. It is healed next.
     pub(super) apart: Option<Bytes>,
     /// Set if the name leads to different inodes on different children.
     pub(super) conflict: Option<Conflict>,
@@ -233,8 +232,8 @@ impl NameHeal<'_> {
         NamePlan { delete: holders, ..NamePlan::default() }
     }
 
-    /// The plan for a name that leads to two inodes: by the set's policy, or where only a power cut can have caused the
-    /// difference. `None`: a person must choose.
+    /// The plan for a name that leads to two inodes: by the set's policy, or for the newer inode where only a power cut
+    /// can have caused the difference. `None`: a person must choose.
     async fn settle(&self, seen: &SubvolMap<NameOnChild>, conflict: Conflict) -> Option<NamePlan> {
         let policy = self.session.set.policy;
         let by_person = matches!(policy, Resolve::Child(_));
@@ -251,12 +250,7 @@ impl NameHeal<'_> {
             copies[child] = Some(Copy { size, mtime: reply.stat.mtime, ctime: reply.stat.ctime, is_arbiter });
         }
         let plan = if by_policy { settle(seen, &copies, policy) } else { None };
-        let as_unfilled = || {
-            let plan = settle_unfilled(self.direction, self.unfilled, seen)?;
-            cov_mark::hit!(name_made_in_an_unfilled_copy_wins);
-            Some(plan)
-        };
-        match plan.or_else(|| settle_undone(self.direction, seen, &copies)).or_else(as_unfilled) {
+        match plan.or_else(|| settle_undone(self.direction, seen, &copies)) {
             None => self.proven_replacement(seen).await,
             plan => plan,
         }
@@ -273,31 +267,25 @@ impl NameHeal<'_> {
         Some(plan)
     }
 
-    /// Takes the name from the inode that has it on `sink`. Returns the inode's new name if it gets one.
-    async fn take_name(self, plan: &NamePlan, victim: delete::Victim, sink: SubvolId) -> Result<Option<Bytes>, Error> {
-        let NameHeal { session, dir, name, .. } = self;
-        let (gfid, sources) = (victim.gfid, session.there.minus(plan.delete));
-        let name_apart = async || delete::name_apart(session, dir, name, gfid, sink).await.map(Some);
-        if self.beside.is_linked(sink, gfid) {
-            return delete::unlink_spare(session, dir, name, gfid, sink).await.map(|()| None);
-        }
-        let is_kept = plan.keeps_files && victim.kind != FileType::Directory;
-        if is_kept && delete::lives_on(session, gfid, sources).await?.is_none() {
-            return name_apart().await;
-        }
-        match delete::delete(session, dir, name, victim, sink, sources).await {
-            Err(Error::Fop { errno: Errno::ENOTEMPTY, .. }) if plan.settles => name_apart().await,
-            deleted => deleted.map(|()| None),
-        }
-    }
-
     pub(super) async fn apply(self, plan: &NamePlan, found: &NameOnCopies) -> NameOutcome {
         let mut healed = NameOutcome::default();
+        let sources = self.session.there.minus(plan.delete);
         for sink in plan.delete.iter() {
             let NameOnChild::Present { gfid, kind } = found.seen[sink] else { continue };
-            match self.take_name(plan, delete::Victim { gfid, kind, with_contents: !plan.settles }, sink).await {
-                Ok(None) => healed.changed = true,
-                Ok(apart) => healed.apart = apart,
+            let victim = delete::Victim { gfid, kind, with_contents: !plan.settles };
+            let deleted = if self.beside.is_linked(sink, gfid) {
+                delete::unlink_spare(self.session, self.dir, self.name, gfid, sink).await
+            } else {
+                delete::delete(self.session, self.dir, self.name, victim, sink, sources).await
+            };
+            match deleted {
+                Ok(()) => healed.changed = true,
+                Err(Error::Fop { errno: Errno::ENOTEMPTY, .. }) if plan.settles => {
+                    match delete::name_apart(self.session, self.dir, self.name, gfid, sink).await {
+                        Ok(name) => healed.apart = Some(name),
+                        Err(error) => healed.failures.push((sink, error)),
+                    }
+                }
                 Err(error) => healed.failures.push((sink, error)),
             }
         }
@@ -306,9 +294,9 @@ impl NameHeal<'_> {
         let Some(model) = found.inodes[from].as_ref() else { return healed };
         let sinks = plan.create.filter(|sink| !healed.failures.iter().any(|(child, _)| *child == sink));
         let witnesses = witnesses(self.direction, from, &found.seen);
-        let NameHeal { session, dir, name, beside, .. } = self;
+        let NameHeal { session, dir, name, beside, tentative, .. } = self;
         let is_among_equals = self.direction.is_among_equals(session.there);
-        let maker = create::Maker { session, dir, name, beside, from, model, witnesses, is_among_equals };
+        let maker = create::Maker { session, dir, name, beside, from, model, witnesses, is_among_equals, tentative };
         let created = maker.create(sinks, plan.assign).await;
         healed.failures.extend(created.failures);
         healed.changed |= created.any;

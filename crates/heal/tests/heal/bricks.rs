@@ -52,15 +52,10 @@ impl Cluster {
 
     /// Accuses a brick of lacking everything, on the witness's root, as the pool does for a new brick.
     pub(crate) async fn accuse(&self, witness: usize, accused: usize) {
-        self.accuse_on(Gfid::ROOT, witness, accused).await;
-    }
-
-    /// The same on any directory, as a heal does before it makes the directory on that brick.
-    pub(crate) async fn accuse_on(&self, gfid: Gfid, witness: usize, accused: usize) {
         let mut pending = SubvolMap::filled(self.bricks.len(), Changelog::CLEAN);
         pending[SubvolId(accused)] = Changelog([1; 3]);
         let dict = Some(self.set().keys.xattrop(&pending, Changelog::CLEAN));
-        let request = Xattrop { gfid, op: XattropOp::AddArray, dict, xdata: None };
+        let request = Xattrop { gfid: Gfid::ROOT, op: XattropOp::AddArray, dict, xdata: None };
         let healer = Context::internal(Pid::SELF_HEAL_DAEMON);
         let marked = Fops::call(&*self.healer[witness], &healer, request.into()).await;
         marked.expect("takes the mark");

@@ -327,31 +327,35 @@ async fn of_two_directories_with_one_name_the_loser_gets_another() {
 }
 
 #[tokio::test]
-async fn with_a_witness_a_file_that_was_made_in_an_unfilled_copy_keeps_its_name() {
+async fn with_a_witness_a_client_wins_against_the_heal_of_what_a_power_cut_has_taken() {
     if !crate::can_run() {
         return;
     }
-    let cluster = diverge(
-        async |f| f.mkdir("dir").await,
-        async |f| f.create("dir/both", b"first").await,
-        async |f| f.create("dir/both", b"second").await,
-    )
-    .await;
-    let gfid = |path| Gfid(xattr(&cluster.bricks[0].root.join(path), "trusted.gfid").unwrap().try_into().unwrap());
-    let (dir, loser) = (gfid("dir"), gfid("dir/both"));
-    let sweep_with = async |is_witnessed| {
-        sweep(&ReplicaSet { is_witnessed, ..cluster.set() }).await;
-        content(&cluster, "dir/both")
-    };
-    let split = [&b"first"[..], b"second"];
-    assert_eq!(sweep_with(true).await, split, "the split may be older than the witness");
-    cluster.accuse_on(dir, 0, 1).await;
-    assert_eq!(sweep_with(false).await, split, "both files may have been synced");
-    sweep_with(true).await;
-    heal(&cluster).await;
-    assert_healed(&cluster);
-    assert_eq!(content(&cluster, "dir/both"), [b"second"; 2]);
-    assert_eq!(content(&cluster, &format!("dir/both.{loser}")), [b"first"; 2]);
+    for (is_witnessed, has_crashed) in [(true, true), (true, false), (false, true)] {
+        let cluster = Cluster::new(2);
+        let set = ReplicaSet { is_witnessed, ..cluster.set() };
+        let first: Arc<dyn Fops> = cluster.bricks[0].connect();
+        Files(&first).create("file", b"first").await.unwrap();
+        Files(&first).mkdir("dir").await.unwrap();
+        Files(&first).create("dir/both", b"first").await.unwrap();
+        let crash = Changelog::in_slot(Slot::Data, has_crashed.into());
+        let dict = Some(set.keys.xattrop(&SubvolMap::filled(2, Changelog::CLEAN), crash));
+        let request = Xattrop { gfid: Gfid::ROOT, op: XattropOp::AddArray, dict, xdata: None };
+        first.call(&Context::default(), request.into()).await.unwrap();
+        // This makes both inodes on the second brick, and does not fill them yet.
+        mortar_heal::inode::heal(&set, Gfid::ROOT, mortar_heal::entry::Scope::All).await.unwrap();
+
+        let client = cluster.another_client();
+        client.connections[0].cut();
+        Files(&client.top).write_at("file", 0, b"second").await.unwrap();
+        Files(&client.top).create("dir/both", b"second").await.unwrap();
+        client.replicate.quiesce().await;
+        sweep(&set).await;
+        let on_first = if is_witnessed && has_crashed { &b"second"[..] } else { b"first" };
+        for name in ["file", "dir/both"] {
+            assert_eq!(content(&cluster, name), [on_first, b"second"], "{name}: {is_witnessed}, {has_crashed}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -16,7 +16,8 @@ pub struct Direction {
     pub witness: SubvolMap<u64>,
     /// Some child accuses some child; otherwise only dirty marks can be standing.
     pub pending: bool,
-    /// Locked children that have missed no acknowledged change, even if some copy accuses them. Empty without a quorum.
+    /// Locked children that have missed no acknowledged change, even if some copy accuses them. Without a quorum,
+    /// only a tentative accusation in a split-brain shows that.
     pub acknowledged: ChildSet,
 }
 
@@ -34,12 +35,16 @@ pub fn find_direction(slot: Slot, matrix: &Matrix, locked: ChildSet, quorum: Opt
     // A change that failed in its post-op left accusations on fewer than a quorum of witnesses. It cannot have been
     // acknowledged, so a copy that misses it is not stale. A witness that accuses itself counts: it may have failed later.
     let away = matrix.len() - locked.len();
-    let acknowledged = locked.filter(|child| quorum.is_some_and(|quorum| matrix.all_accusers(child) + away < quorum));
+    let mut acknowledged =
+        locked.filter(|child| quorum.is_some_and(|quorum| matrix.all_accusers(child) + away < quorum));
     let is_cleared = |child| quorum.is_none() || matrix.all_accusers(child) == 0 || acknowledged.contains(child);
     let mut sources = locked.filter(|child| matrix.accusers(child) == 0 && is_cleared(child));
     let honest_sources = sources.minus(self_accused);
     let sinks =
         matrix.children().filter(|accused| honest_sources.iter().any(|source| matrix.count(source, accused) != 0));
+    if sources.is_empty() && quorum.is_none() && away == 0 {
+        acknowledged = matrix.tentatively_accused();
+    }
     if sources.is_empty() && slot != Slot::Entry {
         sources = acknowledged;
     }
@@ -94,6 +99,22 @@ mod tests {
     #[test]
     fn mutual_accusation_leaves_no_source() {
         assert_eq!(check(&Matrix::from_rows(&[&[0, 2], &[1, 0]], &[0, 0])), (set(&[]), set(&[])));
+    }
+
+    #[test]
+    fn a_tentative_accusation_yields_only_to_one_in_return() {
+        use crate::replicate::changelog::TENTATIVE;
+        let sources = |by_first, by_second| {
+            let matrix = Matrix::from_rows(&[&[0, by_first], &[by_second, 0]], &[0, 0]);
+            find_direction(Slot::Data, &matrix, matrix.children(), None)
+                .sources
+                .iter()
+                .map(|id| id.0)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(sources(TENTATIVE, 0), [0]);
+        assert_eq!(sources(TENTATIVE, 1), [1]);
+        assert!(sources(TENTATIVE + 1, 1).is_empty() && sources(1, 1).is_empty());
     }
 
     #[test]

@@ -62,6 +62,14 @@ pub fn decide(direction: &Direction, locked: ChildSet) -> EntryDecision {
     }
 }
 
+/// The copies of a directory that lack only names which were never synced: no client accuses them, and a dirty mark shows
+/// a crash or an interrupted change. Without such a mark, names may have been removed from a brick by hand.
+pub fn lacking_only_unsynced(entry: &Matrix, data: &Matrix) -> ChildSet {
+    let is_marked = entry.dirty_max() != 0 || data.dirty_max() != 0;
+    let is_unaccused = |child| entry.all_accusers(child) == 0 && data.all_accusers(child) == 0;
+    entry.children().filter(|child| is_marked && is_unaccused(child)).or(entry.tentatively_accused())
+}
+
 /// Whether the directory needs a walk of all its names: on a directory, a data counter says that it was new for the accused
 /// brick, so the index of changed names does not cover it.
 pub fn needs_full_crawl(data: &Matrix) -> bool {

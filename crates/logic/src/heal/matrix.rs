@@ -3,7 +3,7 @@
 
 use mortar_types::{ChildSet, SubvolId, SubvolMap};
 
-use crate::replicate::changelog::{Counters, Slot};
+use crate::replicate::changelog::{Counters, Slot, TENTATIVE};
 
 /// The three things a replica can have missed, in the order in which they are healed: metadata before data, so that a new
 /// file is not readable by others before it has its owner and mode.
@@ -96,6 +96,13 @@ impl Matrix {
     /// How many other children accuse `accused`, whether they accuse themselves or not.
     pub fn all_accusers(&self, accused: SubvolId) -> usize {
         self.children().filter(|witness| witness != accused && self.count(witness, accused) != 0).len()
+    }
+
+    /// The children that are accused, but only [tentatively](TENTATIVE).
+    pub fn tentatively_accused(&self) -> ChildSet {
+        let is_accused = |child| self.all_accusers(child) != 0;
+        let counts = |child| self.counts.iter().map(move |(_, row)| row[child]);
+        self.children().filter(|child| is_accused(child) && counts(child).all(|count| matches!(count, 0 | TENTATIVE)))
     }
 
     /// The children that a quorum accuses. Every acknowledged change is recorded on a quorum, so the others have missed none.

@@ -33,8 +33,6 @@ pub struct NamePlan {
     /// The deletions end a conflict although no copy of the parent is known to be right. A non-empty directory that
     /// would have to be deleted gets another name instead.
     pub settles: bool,
-    /// With `settles`: so does a file.
-    pub keeps_files: bool,
 }
 
 impl NamePlan {
@@ -216,21 +214,6 @@ pub fn settle_undone(
         return None;
     }
     choose(seen, copies, Resolve::Ctime).map(|plan| NamePlan { settles: true, ..plan })
-}
-
-/// Settles a name of a directory whose two copies accuse each other although they have a witness. Clients accuse only
-/// one copy then. The other was accused by a heal, which made the directory there because a power cut had taken it, and a
-/// client has used that copy alone before it was filled. `unfilled`: the copies that are accused so. The client's inode
-/// gets the name, and the other one is kept.
-pub fn settle_unfilled(
-    direction: &EntryDecision,
-    unfilled: ChildSet,
-    seen: &SubvolMap<NameOnChild>,
-) -> Option<NamePlan> {
-    let all = ChildSet::all(seen.len());
-    let is_split = *direction == EntryDecision::Merge { children: all, right: ChildSet::NONE };
-    let plan = follow_right(all, unfilled, seen).filter(|_| is_split)?;
-    Some(NamePlan { settles: true, keeps_files: true, ..plan })
 }
 
 /// Gives all copies what the name stands for on the one that `resolve` chooses.

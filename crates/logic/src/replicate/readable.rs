@@ -2,7 +2,7 @@
 
 use mortar_types::{ChildSet, FileType, SubvolMap, Timespec};
 
-use super::changelog::{Changelog, Counters, Slot};
+use super::changelog::{Changelog, Counters, Slot, TENTATIVE};
 use super::quorum::Quorum;
 
 /// What one child said of the inode.
@@ -60,8 +60,12 @@ pub fn unaccused(
     let accusers = |child| said.select(|_, counters| counters.is_some_and(|counters| counters.accuses(child, slot)));
     let clean = answered.filter(|child| accusers(child).is_empty());
     let has_contents = !clean.minus(arbiter.unwrap_or(ChildSet::NONE)).is_empty();
-    if has_contents || slot == Slot::Entry || said.len() < 3 || !quorum.is_configured() {
+    if has_contents || slot == Slot::Entry {
         return clean;
+    }
+    if said.len() < 3 || !quorum.is_configured() {
+        let counts = |child| said.iter().map(move |(_, counters)| counters.map(|said| said.pending[child].get(slot)));
+        return clean.or(answered.filter(|child| counts(child).all(|count| matches!(count, Some(0 | TENTATIVE)))));
     }
     let silent = ChildSet::all(said.len()).minus(answered);
     clean.or(answered.filter(|child| !quorum.is_met(accusers(child).or(silent), said.len())))

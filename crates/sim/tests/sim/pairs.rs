@@ -288,9 +288,9 @@ fn a_link_does_not_take_a_file_for_removed_while_its_contents_are_away() {
 }
 
 #[test]
-fn a_directory_that_is_used_before_the_heal_has_filled_it_does_not_split() {
-    cov_mark::check!(name_made_in_an_unfilled_copy_wins);
-    check([201_229]);
+fn an_inode_that_is_used_before_the_heal_has_filled_it_does_not_split() {
+    cov_mark::check!(lost_inode_is_accused_tentatively);
+    check([201_229, 212_302]);
 }
 
 #[test]
