@@ -165,6 +165,12 @@ impl Losses {
         for set in left.filter_map(Weak::upgrade) {
             let files: Vec<Gfid> = set.records.lock().keys().copied().collect();
             files.into_iter().for_each(|gfid| self.take_from(&set, gfid));
+            let directories = std::mem::take(&mut *set.records.lock());
+            for (gfid, record) in directories.into_iter().filter(|(_, record)| record.concerns(Fd::ANONYMOUS)) {
+                cov_mark::hit!(lost_names_outlive_their_replica_set);
+                // The names may be on any replica set by now, so no lookup on this one can confirm them.
+                self.note(gfid, Loss { names: None, is_everywhere: true, next_fd: Fd(0), ..record.loss });
+            }
         }
     }
 

@@ -298,3 +298,9 @@ fn a_directory_that_is_made_again_without_a_quorum_stays_empty() {
     cov_mark::check!(directory_made_again_accuses_its_former_copy);
     check([211_993]);
 }
+
+#[test]
+fn a_sync_reports_names_that_a_removed_replica_set_has_lost() {
+    cov_mark::check!(lost_names_outlive_their_replica_set);
+    check([213_168]);
+}
