@@ -10,7 +10,7 @@ mod inherit;
 mod places;
 mod rescue;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -82,7 +82,8 @@ struct UnsyncedTable {
     order: VecDeque<Gfid>,
     /// The most recent `Sessions`. Most changes share it, because the same children make them in the same sessions.
     sessions: Option<Arc<Sessions>>,
-    doubts: HashMap<Gfid, Doubt>,
+    /// A fixed order keeps simulated runs reproducible.
+    doubts: BTreeMap<Gfid, Doubt>,
     /// When each child was lost, until it is back and has been accused of what it may have forgotten.
     lost: HashMap<SubvolId, Instant>,
     /// Some child has forgotten changes, and no child was up on which that could be recorded.
