@@ -1,6 +1,7 @@
 //! A copy that has missed a write of this very client, when the copy that has the write no longer answers for it.
 
 use mortar_fakes::{Call, Fault};
+use mortar_logic::replicate::changelog::{Changelog, Slot, TENTATIVE};
 use mortar_set::SetLayer as _;
 use tokio::time::{Instant, sleep};
 
@@ -111,5 +112,20 @@ async fn a_copy_that_has_missed_an_own_change_of_names_does_not_tell_the_link_co
             client.link(gfid, Gfid::ROOT, "c").await.unwrap();
         }
         assert_eq!(counted().await, links, "copy {behind} is behind");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_copy_with_the_write_is_read_if_it_is_accused_only_tentatively() {
+    for (count, wanted) in [(TENTATIVE, Ok("new".to_owned())), (TENTATIVE + 1, Err(Errno::EIO))] {
+        let volume = Volume::new(2);
+        let (client, other) = (volume.client(), volume.client());
+        let file = client.file("a").await;
+        volume.bricks[0].set_up(false);
+        client.write(file, 0, "new").await.unwrap();
+        client.layer.quiesce().await;
+        volume.bricks[0].set_up(true);
+        volume.bricks[0].plant_xattr(file.0, PENDING[1], Changelog::in_slot(Slot::Data, count).to_bytes().to_vec());
+        assert_eq!(other.read((file.0, Fd::ANONYMOUS)).await.map_err(|failure| failure.errno), wanted);
     }
 }

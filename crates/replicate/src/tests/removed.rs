@@ -77,6 +77,7 @@ fn mkdir_as(gfid: Gfid) -> Mkdir {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_name_is_refused_only_if_it_can_be_taken_back() {
+    cov_mark::check!(refused_name_cannot_be_taken_back);
     for (rmdir, errno) in [(Fault::None, Errno::EEXIST), (Fault::Fail(Errno::EIO), Errno::EIO)] {
         let volume = Volume::new(2);
         let (client, first) = (volume.client(), volume.bricks[0].connect() as Arc<dyn Fops>);
