@@ -172,7 +172,7 @@ impl<'a> DataHeal<'a> {
         if short.iter().any(|child| self.read.accusers(child) == 0) {
             cov_mark::hit!(heal_accuses_a_short_copy);
         }
-        self.mark(accuse_short(&self.read, self.session.there, short)).await?;
+        self.mark(accuse_short(&self.read, self.session.there, short, self.session.count_for_unmarked())).await?;
         assert!(unfit.and(self.plan.sources).is_empty(), "a heal never changes the size of a good copy");
         let request = |_| Truncate { gfid: self.gfid, offset: size, xdata: None };
         let failed = self.session.failures(unfit, request).await;

@@ -2,7 +2,7 @@
 
 use mortar_logic::heal::metadata::Attributes;
 use mortar_logic::heal::{Correction, Direction, Matrix, Resolve, SLOTS, data, find_direction, undo_among};
-use mortar_logic::replicate::changelog::{Changelog, Counters, Slot};
+use mortar_logic::replicate::changelog::{Changelog, Counters, Slot, TENTATIVE};
 use mortar_logic::shard::PIECE_OF;
 use mortar_types::fop::{Setattr, Setxattr, Xattrop, XattropOp, setattr_valid};
 use mortar_types::{
@@ -239,6 +239,11 @@ impl Session<'_> {
         self.accuse_by(1, gfid, witnesses, accused, slots).await
     }
 
+    /// The count with which a heal accuses a copy that only looks older than the others. The witness has not fenced it.
+    pub(crate) const fn count_for_unmarked(&self) -> u32 {
+        if self.set.is_witnessed { TENTATIVE } else { 1 }
+    }
+
     /// As [`Self::accuse`], with this count.
     pub(crate) async fn accuse_by(
         &self,
@@ -297,7 +302,7 @@ impl Session<'_> {
     }
 
     /// Moves one child's change time of an inode forward to the good copy's. Linking or moving an inode changes it, and
-    /// no mark records that. The other times are sent as they are, since a brick keeps the later of each.
+    /// no mark records that. The other times are left out: another heal may just be setting them back.
     pub async fn raise_ctime(&self, child: SubvolId, theirs: &Iatt, ctime: Timespec) -> Result<(), Error> {
         let Some(raise) = raising(theirs, ctime) else { return Ok(()) };
         self.must(child, raise).await.map(|_| ())
@@ -323,10 +328,9 @@ impl Session<'_> {
 }
 
 /// The request that moves a change time forward to `ctime`. `None` if the time is not earlier.
-pub(super) fn raising(theirs: &Iatt, ctime: Timespec) -> Option<Setxattr> {
-    let times = Mdata { atime: theirs.atime, mtime: theirs.mtime, ctime };
-    let dict = Some(Dict::new().with(keys::SET_CTIME_MDATA, Value::Mdata(times)));
-    (theirs.ctime < ctime).then_some(Setxattr { gfid: theirs.gfid, flags: 0, dict, xdata: None })
+pub(super) fn raising(theirs: &Iatt, ctime: Timespec) -> Option<Setattr> {
+    let (stat, valid) = (Iatt { ctime, ..*theirs }, setattr_valid::CTIME);
+    (theirs.ctime < ctime).then_some(Setattr { gfid: theirs.gfid, stat, valid, xdata: None })
 }
 
 /// Whether a child's corrections change what it accuses others of.

@@ -46,7 +46,8 @@ async fn heal_locked(session: &Session<'_>, gfid: Gfid) -> Result<Healed, Error>
         let corrections = drop_accusations(&read, plan.source, plan.sinks);
         session.correct(gfid, kind, &[(Slot::Metadata, corrections)], None).await?;
     } else if !plan.unmarked_sinks.is_empty() {
-        session.accuse(gfid, plan.sources, plan.unmarked_sinks, &[Slot::Metadata]).await?;
+        let count = session.count_for_unmarked();
+        session.accuse_by(count, gfid, plan.sources, plan.unmarked_sinks, &[Slot::Metadata]).await?;
     }
     if plan.resolved_split_brain || !plan.unmarked_sinks.is_empty() {
         // The marks just made are to be taken back too.

@@ -64,7 +64,11 @@ impl DiskState {
             if valid & setattr_valid::MTIME != 0 {
                 node.mtime = stat.mtime;
             }
-            node.ctime = if valid & setattr_valid::CTIME != 0 { stat.ctime } else { time };
+            node.ctime = match valid {
+                setattr_valid::CTIME => node.ctime.max(stat.ctime),
+                _ if valid & setattr_valid::CTIME != 0 => stat.ctime,
+                _ => time,
+            };
         })
     }
 

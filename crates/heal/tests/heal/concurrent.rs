@@ -7,7 +7,7 @@ use std::time::Duration;
 use mortar_heal::sweep::{Progress, index_sweep, index_sweep_sparing};
 use mortar_heal::under_way::UnderWay;
 use mortar_set::SetLayer as _;
-use mortar_types::{ChildSet, Gfid, SubvolId};
+use mortar_types::{ChildSet, Fops, Gfid, SubvolId};
 use tokio::sync::oneshot;
 
 use mortar_fakes::local::DirectoryBrick;
@@ -296,5 +296,32 @@ async fn a_heal_does_not_write_to_a_sink_that_has_reconnected() {
             break;
         }
         assert_eq!(std::fs::read_to_string(copy).unwrap(), "own", "after {fops} fops");
+    }
+}
+
+#[tokio::test]
+async fn the_heal_of_a_link_does_not_undo_an_earlier_time_that_is_set_meanwhile() {
+    if !crate::can_run() {
+        return;
+    }
+    for fops in 0..30 {
+        let cluster = Cluster::new(2);
+        let files = Files(&cluster.client.top);
+        files.create("a", b"").await.unwrap();
+        cluster.client.replicate.quiesce().await;
+        cluster.down(1);
+        files.link("a", "b").await.unwrap();
+        cluster.client.replicate.quiesce().await;
+        cluster.up(1);
+        let bricks = [0, 1].map(|brick: usize| cluster.bricks[brick].connect() as Arc<dyn Fops>);
+        let copies = bricks.clone();
+        cluster.healer[1].interpose(fops, async move {
+            for copy in &copies {
+                Files(copy).set_mtime("a", 1000).await.unwrap();
+            }
+        });
+        heal(&cluster).await;
+        let (source, sink) = (Files(&bricks[0]).stat("b").await.unwrap(), Files(&bricks[1]).stat("b").await.unwrap());
+        assert_eq!(sink.mtime, source.mtime, "after {fops} fops");
     }
 }

@@ -17,5 +17,6 @@ mod split_brain;
 mod together;
 mod tree;
 mod verify;
+mod witness;
 
 pub(crate) use mortar_testkit::needs::trusted_xattrs as can_run;

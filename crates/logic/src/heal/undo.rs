@@ -57,12 +57,19 @@ pub fn undo_among(read: &Matrix, there: ChildSet, good: ChildSet, failed: ChildS
 
 /// The corrections that accuse `short` copies before a heal extends them to the source's size. Without a mark only
 /// their size shows that they lack data, and after the extension readers would take the zeros for contents. All of
-/// `witnesses` accuse them, so that every quorum sees the accusation.
-pub fn accuse_short(read: &Matrix, witnesses: ChildSet, short: ChildSet) -> SubvolMap<Option<Correction>> {
-    let unmarked = short.filter(|child| read.accusers(child) == 0);
-    let pending = SubvolMap::from_fn(read.len(), |against| i32::from(unmarked[against]));
+/// `witnesses` accuse them by `count`, so that every quorum sees the accusation.
+///
+/// Clients may use a copy alone that is accused only tentatively. So a copy's accusation of itself is never tentative.
+pub fn accuse_short(read: &Matrix, witnesses: ChildSet, short: ChildSet, count: u32) -> SubvolMap<Option<Correction>> {
+    let usable = short.filter(|child| read.accusers(child) == 0).or(short.and(read.tentatively_accused()));
     SubvolMap::from_fn(read.len(), |child| {
-        (witnesses[child] && !unmarked.is_empty()).then(|| Correction { pending: pending.clone(), dirty: 0 })
+        let delta = |against| match (usable[against], read.count(child, against)) {
+            (true, _) if against == child => 1,
+            (true, 0) => count.cast_signed(),
+            _ => 0,
+        };
+        let correction = Correction { pending: SubvolMap::from_fn(read.len(), delta), dirty: 0 };
+        (witnesses[child] && !correction.is_zero()).then_some(correction)
     })
 }
 

@@ -99,10 +99,13 @@ impl Stats<'_> {
             } else {
                 self.tree.settings.get().file_modes
             };
+            let _serial = inode.serialise();
             at::chmod(loc, if ctx.pid.is_internal() { wanted.mode } else { rule.apply(wanted.mode) })?;
         }
         if has(setattr_valid::ATIME | setattr_valid::MTIME) {
             at::set_times(loc, &timestamps(wanted, valid))?;
+        }
+        if has(setattr_valid::ATIME | setattr_valid::MTIME) || valid == setattr_valid::CTIME {
             self.set_given_times(inode, loc, ctx, wanted, valid)?;
         }
         self.tree.attributes().touch_self(ctx, inode, loc);
