@@ -102,6 +102,18 @@ struct NewName {
     dir: Gfid,
     name: Bytes,
     at: Instant,
+    /// Another replica set or a replaced layer has doubted it, and the directory's loss may have stayed there.
+    is_taken_over: bool,
+    /// Another replica set has taken it over. It stays here too, because this set may have the file's link file.
+    is_handed_on: bool,
+}
+
+impl NewName {
+    fn is_doubted(&self, gfid: Gfid, records: &HashMap<Gfid, Record>) -> bool {
+        let is_among = |names: &Vec<NameResult>| names.contains(&(self.name.clone(), Some(gfid)));
+        let is_in = |record: &Record| self.at <= record.at && record.loss.names.as_ref().is_none_or(is_among);
+        self.is_taken_over || records.get(&self.dir).is_some_and(is_in)
+    }
 }
 
 #[derive(Default)]
@@ -140,19 +152,20 @@ impl Losses {
     pub(super) fn note_place(&self, gfid: Gfid, dir: Gfid, name: &Bytes) {
         let (records, mut places, at) = (self.records.lock(), self.places.lock(), Instant::now());
         if places.len() == places.capacity() {
-            let is_doubted = |place: &NewName| records.get(&place.dir).is_some_and(|record| place.at < record.at);
-            places.retain(|_, place| at < place.at + COMMITTED_AFTER || is_doubted(place));
+            places.retain(|gfid, place| at < place.at + COMMITTED_AFTER || place.is_doubted(*gfid, &records));
             let left = places.len();
             places.reserve(left);
         }
-        places.insert(gfid, NewName { dir, name: name.clone(), at });
+        places.insert(gfid, NewName { dir, name: name.clone(), at, is_taken_over: false, is_handed_on: false });
     }
 
     /// Takes over the unreported losses of a replaced layer. Files have other fds now, so the first sync reports each.
     pub(crate) fn inherit(&self, before: &Self) {
         self.siblings.lock().clone_from(&before.siblings.lock());
-        *self.places.lock() = std::mem::take(&mut *before.places.lock());
         let records = std::mem::take(&mut *before.records.lock());
+        let mut places = std::mem::take(&mut *before.places.lock());
+        places.iter_mut().for_each(|(gfid, place)| place.is_taken_over = place.is_doubted(*gfid, &records));
+        *self.places.lock() = places;
         for (gfid, record) in records.into_iter().filter(|(_, record)| record.told.is_empty()) {
             self.note(gfid, Loss { next_fd: Fd(0), ..record.loss });
         }
@@ -163,7 +176,8 @@ impl Losses {
         let before = std::mem::replace(&mut *self.siblings.lock(), siblings.to_vec());
         let left = before.iter().filter(|old| !siblings.iter().any(|new| new.ptr_eq(old)));
         for set in left.filter_map(Weak::upgrade) {
-            let files: Vec<Gfid> = set.records.lock().keys().copied().collect();
+            let mut files: Vec<Gfid> = set.places.lock().keys().copied().collect();
+            files.extend(set.records.lock().keys());
             files.into_iter().for_each(|gfid| self.take_from(&set, gfid));
             let directories = std::mem::take(&mut *set.records.lock());
             for (gfid, record) in directories.into_iter().filter(|(_, record)| record.concerns(Fd::ANONYMOUS)) {
@@ -174,7 +188,7 @@ impl Losses {
         }
     }
 
-    /// Takes over the unreported loss of a file that has moved here since.
+    /// Takes over the unreported loss and the doubted name of a file that has moved here since.
     pub(crate) fn follow_move(&self, gfid: Gfid) {
         for sibling in self.siblings.lock().iter().filter_map(Weak::upgrade) {
             self.take_from(&sibling, gfid);
@@ -182,12 +196,23 @@ impl Losses {
     }
 
     fn take_from(&self, sibling: &Self, gfid: Gfid) {
+        if let Some(place) = sibling.hand_on_place(gfid) {
+            self.places.lock().entry(gfid).or_insert(place);
+        }
         let record = match sibling.records.lock().entry(gfid) {
             Entry::Occupied(found) if found.get().told.is_empty() && found.get().loss.is_of_inode => found.remove(),
             _ => return,
         };
         cov_mark::hit!(loss_follows_its_file);
         self.note(gfid, Loss { next_fd: Fd(0), ..record.loss });
+    }
+
+    fn hand_on_place(&self, gfid: Gfid) -> Option<NewName> {
+        let (records, mut places) = (self.records.lock(), self.places.lock());
+        let place = places.get_mut(&gfid).filter(|place| !place.is_handed_on && place.is_doubted(gfid, &records))?;
+        let taken = NewName { name: place.name.clone(), is_taken_over: true, ..*place };
+        place.is_handed_on = true;
+        Some(taken)
     }
 
     /// A copy that was away has come back with the changes.
@@ -226,10 +251,8 @@ impl Losses {
     /// The directory and the name to look up before a sync of the file.
     pub(crate) fn place(&self, gfid: Gfid) -> Option<(Gfid, Bytes)> {
         let (records, places) = (self.records.lock(), self.places.lock());
-        let NewName { dir, name, at } = places.get(&gfid)?;
-        let record = records.get(dir).filter(|record| *at <= record.at)?;
-        let is_doubted = record.loss.names.as_ref().is_none_or(|names| names.contains(&(name.clone(), Some(gfid))));
-        is_doubted.then(|| (*dir, name.clone()))
+        let place = places.get(&gfid).filter(|place| place.is_doubted(gfid, &records))?;
+        Some((place.dir, place.name.clone()))
     }
 
     /// The directory of the file's new name.
@@ -277,6 +300,16 @@ mod tests {
         losses.forget_place(file, began);
         losses.note(Gfid::ROOT, Loss { names: None, is_everywhere: true, is_of_inode: false, next_fd: Fd(0) });
         assert_eq!(losses.place(file), Some((Gfid::ROOT, "new".into())));
+    }
+
+    #[test]
+    fn a_new_layer_doubts_a_name_whose_directory_has_reported_its_loss() {
+        let (before, after, file) = (Losses::default(), Losses::default(), Gfid([7; 16]));
+        before.note_place(file, Gfid::ROOT, &"new".into());
+        before.note(Gfid::ROOT, Loss { names: None, is_everywhere: true, is_of_inode: false, next_fd: Fd(0) });
+        assert!(before.tell(Gfid::ROOT, Fd(0)));
+        after.inherit(&before);
+        assert_eq!(after.place(file), Some((Gfid::ROOT, "new".into())));
     }
 
     #[test]

@@ -28,6 +28,10 @@ impl Syncs<'_> {
         let before = children.attendance();
         let reply = self.data.fsync(ctx, request).await.map_err(|failure| children.explain(failure, before))?;
         let mut unsure = children.everybody().filter(|id| !children.is_up(id) || !children.get(id).is_up());
+        // A link file has its file's gfid. Its sync must leave the file's loss to the application.
+        if !is_internal {
+            self.losses.follow_move(gfid);
+        }
         if let Some((dir, name)) = self.losses.place(gfid) {
             if Box::pin(self.is_right(ctx, dir, &name, Some(gfid))).await? {
                 // The lookup may have healed the name, or accused a copy.
@@ -43,10 +47,6 @@ impl Syncs<'_> {
             Box::pin(self.data.unsynced.sync_place(ctx, gfid, unsure)).await?;
         }
         self.losses.forget_place(gfid, began);
-        // A link file has its file's gfid. Its sync must leave the file's loss to the application.
-        if !is_internal {
-            self.losses.follow_move(gfid);
-        }
         self.report(gfid, fd).map(|()| reply)
     }
 

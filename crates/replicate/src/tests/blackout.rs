@@ -192,6 +192,34 @@ async fn the_sync_of_a_file_fails_once_if_its_rename_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lost_rename_is_reported_after_the_file_has_moved() {
+    for (is_lost, has_left) in [(false, false), (true, false), (false, true), (true, true)] {
+        let (from, to) = (Volume::new(2), Volume::new(2));
+        let (old, new) = (from.client(), to.client());
+        Replicate::introduce(&[&old.layer, &new.layer]);
+        let file = old.file("tmp").await;
+        old.fsync(file).await.unwrap();
+        old.rename((Gfid::ROOT, "tmp"), (Gfid::ROOT, "new")).await.unwrap();
+        old.layer.quiesce().await;
+        if is_lost {
+            from.client().rename((Gfid::ROOT, "new"), (Gfid::ROOT, "tmp")).await.unwrap();
+        }
+        lose_power(&from, &[0, 1]).await;
+
+        let name = if is_lost { "tmp" } else { "new" }.into();
+        let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(file.0)));
+        let moved = Create { parent: Gfid::ROOT, flags: 2, mode: 0o644, umask: 0, name, along: Along::NOTHING, xdata };
+        to.client().fop(moved).await.unwrap();
+        if has_left {
+            Replicate::introduce(&[&new.layer]);
+        }
+        let file = (file.0, new.open(file.0, 2).await.unwrap());
+        assert_eq!(errno(new.fsync(file).await), is_lost.then_some(Errno::EIO), "{has_left}");
+        assert_eq!(errno(new.fsync(file).await), None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_copy_that_was_healed_of_a_change_helps_to_sync_it_without_another() {
     for is_healed in [true, false] {
         let volume = Volume::new(3);
