@@ -78,6 +78,7 @@ impl Dispatch {
             Request::Unlink(request) => self.removals.unlink(ctx, request).await,
             Request::Rmdir(request) => self.directory_changes.rmdir(ctx, request).await,
             Request::Rename(request) => self.renames.rename(ctx, request).await,
+            Request::Open(request) => self.files.open(ctx, request).await,
             Request::Opendir(request) => self.listings.opendir(ctx, &request).await,
             Request::Readdir(request) => self.listings.readdir(ctx, request).await,
             Request::Readdirp(request) => self.listings.readdirp(ctx, request).await,

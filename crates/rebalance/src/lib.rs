@@ -6,6 +6,7 @@
 //! `mortar_logic::distribute::moves` and `mortar_logic::rebalance` decide which files move, and how many at once.
 #![forbid(unsafe_code)]
 
+mod attributes;
 mod copy;
 pub mod crawl;
 mod links;

@@ -148,7 +148,29 @@ impl Mover {
 
     /// Keeps writers out of the file until [`Self::let_write`]. Waits for writes under way.
     pub(super) async fn stop_writers(&self, gfid: Gfid, writers: &WriterLock) -> Outcome<()> {
-        let lock = |cmd| inodelk(gfid, writers.domain.clone(), cmd, LockType::Write);
+        self.lock_from(0, gfid, writers).await
+    }
+
+    /// Releases the lock of [`Self::stop_writers`]. Harmless where the lock is not held.
+    pub(super) async fn let_write(&self, gfid: Gfid, writers: &WriterLock) {
+        self.unlock_from(0, gfid, writers).await;
+    }
+
+    /// Does `work` while no client changes the attributes or xattrs at `at`, if clients take a lock for that there.
+    pub(super) async fn with_attributes_locked<T>(
+        &self,
+        (gfid, at): (Gfid, &Subvolume),
+        work: impl Future<Output = T>,
+    ) -> Outcome<T> {
+        let Some(writers) = &at.writers else { return Ok(work.await) };
+        self.lock_from(ATTRIBUTES_START, gfid, writers).await?;
+        let done = work.await;
+        self.unlock_from(ATTRIBUTES_START, gfid, writers).await;
+        Ok(done)
+    }
+
+    async fn lock_from(&self, start: u64, gfid: Gfid, writers: &WriterLock) -> Outcome<()> {
+        let lock = |cmd| inodelk_from(start, gfid, writers.domain.clone(), cmd, LockType::Write);
         let up: Vec<_> = writers.bricks.iter().filter(|brick| brick.is_up()).collect();
         let attempts = up.iter().map(|brick| brick.fop(&self.ctx, lock(LockCmd::Set)));
         let answers = futures::future::join_all(attempts).await;
@@ -158,7 +180,7 @@ impl Mover {
         if !in_use {
             return if granted > 0 { Ok(()) } else { Err(first_failure(answers)) };
         }
-        self.let_write(gfid, writers).await;
+        self.unlock_from(start, gfid, writers).await;
         // One brick after the other, in the order of every client, so that clients cannot wait for each other in a
         // circle.
         let mut granted = 0;
@@ -172,11 +194,10 @@ impl Mover {
         if granted > 0 { Ok(()) } else { Err(last) }
     }
 
-    /// Releases the lock of [`Self::stop_writers`]. Harmless where the lock is not held.
-    pub(super) async fn let_write(&self, gfid: Gfid, writers: &WriterLock) {
+    async fn unlock_from(&self, start: u64, gfid: Gfid, writers: &WriterLock) {
         let unlock = |brick: &std::sync::Arc<dyn Fops>| {
             let brick = std::sync::Arc::clone(brick);
-            let request = inodelk(gfid, writers.domain.clone(), LockCmd::Set, LockType::Unlock);
+            let request = inodelk_from(start, gfid, writers.domain.clone(), LockCmd::Set, LockType::Unlock);
             async move { brick.fop(&self.ctx, request).await }
         };
         futures::future::join_all(writers.bricks.iter().map(unlock)).await;

@@ -4,18 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use mortar_distribute::XATTR_MODE;
 use mortar_logic::distribute::linkto::{self, Phase};
-use mortar_types::fop::{Lookup, LookupReply};
+use mortar_types::fop::{ChangeReply, Lookup, LookupReply};
 use mortar_types::{Dict, FileType, Gfid, Iatt, Value, keys};
 use mortar_wire::fop::Sequence;
 
 use super::lock::Step;
 use super::{Error, File, Mover, Subvolume, WriterLock};
-
-/// Set on the source beside the link xattr: its mode before the marks of the move, big-endian. The marks are two bits of
-/// the mode that the file may have had before. Without this xattr, a mover that finishes or reverts the move of one that
-/// died would have to guess them. GlusterFS's mover ignores it.
-pub(super) const XATTR_MODE: &str = "trusted.mortar.migrate-mode";
 
 /// Files up to this size are read by the lookup itself.
 pub(super) const CONTENT_BYTES_MAX: u64 = 64 * 1024;
@@ -70,8 +66,7 @@ impl FileState {
     /// The permissions without the marks of a move, even if no link xattr shows a move.
     pub(super) const fn unmarked_mode(&self) -> u32 {
         match self.saved_mode {
-            // Clients may have changed the other bits since. They do not see the marks, and cannot set them during a
-            // move.
+            // GlusterFS's clients change the other bits without saving them.
             Some(saved) => (self.stat.mode & 0o7777 & !linkto::COPYING_MARKS) | (saved & linkto::COPYING_MARKS),
             None => self.stat.mode & 0o4777,
         }
@@ -80,6 +75,12 @@ impl FileState {
     /// The same copy with other attributes.
     pub(super) fn with_stat(&self, stat: Iatt) -> Self {
         Self { stat, ..self.clone() }
+    }
+
+    /// The same copy just before a SETATTR that has asked for [`XATTR_MODE`].
+    pub(super) fn before(&self, change: &ChangeReply) -> Self {
+        let saved_mode = interpret(change.pre, change.xdata.as_ref()).saved_mode.or(self.saved_mode);
+        Self { saved_mode, ..self.with_stat(change.pre) }
     }
 
     /// Whether no client has written in between, as far as attributes show.
@@ -209,8 +210,8 @@ fn moves_along(key: &str) -> bool {
     !own && NAMESPACES.iter().any(|namespace| key.starts_with(namespace))
 }
 
-/// Whether an xattr is set only after the target has become the file. An ACL would change the mode of the link file, and
-/// the flip's change of owner would remove capabilities.
+/// Whether the target may lack an xattr when it has become the file. GlusterFS's bricks ignore the ACL of a link file, and
+/// the flip's change of owner removes capabilities.
 pub(super) fn follows_flip(key: &str) -> bool {
     key.starts_with("system.posix_acl_") || key == "security.capability"
 }

@@ -33,14 +33,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use mortar_api::rebalance::SkipReason;
 use mortar_logic::distribute::linkto::{self, COPYING_MARKS, Phase};
-use mortar_types::fop::{Create, EntrylkCmd, Fsync, Release, Removexattr, Setattr, Setxattr, Truncate, setattr_valid};
-use mortar_types::{Along, Dict, Errno, Fd, FopKind, Iatt, Value, key, keys};
+use mortar_types::fop::{Create, EntrylkCmd, Fsync, Release, Setattr, Setxattr, Truncate, setattr_valid};
+use mortar_types::{Along, Dict, Errno, Fd, FopKind, Iatt, Value, keys};
 
 pub use super::Migration;
 use super::copy::Copies;
 use super::lock::size_lock;
-use super::look::{FileState, follows_flip};
-use super::own_requests::{internal, only_if_link, plain_xattrs, pointer};
+use super::look::FileState;
+use super::own_requests::{early_xattrs, internal, only_if_link, pointer};
 use super::{Error, File, Moved, Mover, Subvolume, links, quick};
 
 /// A file that clients keep writing is given up after this many copies.
@@ -198,8 +198,7 @@ impl<'a> Move<'a> {
             return Ok(Moved::Link);
         }
         if look.is_special() {
-            let moved =
-                super::special::migrate(mover, (file, &self.others), self.source(), self.target(), &look).await?;
+            let moved = super::special::migrate(mover, (file, &self.others), self.source(), self.target()).await?;
             return self.point_to_others().await.map(|()| moved);
         }
         if look.phase() == Phase::Copying
@@ -293,6 +292,10 @@ impl<'a> Move<'a> {
         if there.stat.nlink > 1 {
             self.forget_other_names(there.stat.nlink).await?;
         }
+        // The link file may once have been the file, or a copy.
+        for lost in there.xattrs.keys().filter(|key| !look.xattrs.contains_key(*key)) {
+            self.remove_xattr(target, lost).await?;
+        }
         if there.stat.size > 0 {
             mover.must(target, Truncate { gfid: self.file().gfid, offset: 0, xdata: None }).await?;
         }
@@ -328,21 +331,21 @@ impl<'a> Move<'a> {
         moved
     }
 
-    /// Copies contents and xattrs to the target, while concurrently marking the source and looking it up again.
+    /// Copies contents and xattrs to the target, while concurrently marking the source.
     async fn copy_small(&self, look: FileState, content: &Bytes) -> Result<FileState, Error> {
         let copied = async {
             self.copies().put(content).await?;
-            self.set_xattrs(self.target(), plain_xattrs(&look.xattrs)).await?;
+            self.set_xattrs(self.target(), early_xattrs(&look.xattrs)).await?;
             self.sync().await
         };
         let marked = async {
             self.mark(&look).await?;
-            self.sync_marks().await?;
-            self.look_again().await
+            self.sync_marks().await
         };
-        let (copied, now) = tokio::join!(copied, marked);
-        copied?;
-        let now = now?;
+        let (copied, marked) = tokio::join!(copied, marked);
+        copied.and(marked)?;
+        // Only now: the copy may have overwritten an xattr that a client has just set at both ends.
+        let now = self.look_again().await?;
         if now.xattrs == look.xattrs { Ok(now) } else { self.dress(now, look.xattrs).await }
     }
 
@@ -433,10 +436,10 @@ impl<'a> Move<'a> {
     async fn dress(&self, look: FileState, mut set: BTreeMap<String, Bytes>) -> Result<FileState, Error> {
         let mut wanted = look;
         for _ in 0..PASSES_MAX {
-            for gone in set.keys().filter(|key| !follows_flip(key) && !wanted.xattrs.contains_key(*key)) {
+            for gone in set.keys().filter(|key| !wanted.xattrs.contains_key(*key)) {
                 self.remove_xattr(self.target(), gone).await?;
             }
-            self.set_xattrs(self.target(), plain_xattrs(&wanted.xattrs)).await?;
+            self.set_xattrs(self.target(), early_xattrs(&wanted.xattrs)).await?;
             set.clone_from(&wanted.xattrs);
             let now = self.look_again().await?;
             if now.xattrs == wanted.xattrs {
@@ -512,12 +515,7 @@ impl<'a> Move<'a> {
     }
 
     async fn remove_xattr(&self, at: &Subvolume, key: &str) -> Result<(), Error> {
-        let name = Bytes::copy_from_slice(&key::to_bytes(key));
-        let request = Removexattr { gfid: self.file().gfid, name, xdata: Some(internal()) };
-        match self.mover.must(at, request).await {
-            Err(error) if error.errno() == Some(Errno::ENODATA) => Ok(()),
-            outcome => outcome.map(drop),
-        }
+        self.mover.remove_xattr(at, self.file().gfid, key).await
     }
 
     /// Removes the file's name at `at`, only if it is a link file there.

@@ -15,6 +15,8 @@
 //! and every part of one, leaves the bricks in a state that the ordinary way could have left, too. So that way can continue
 //! whatever fails here.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use mortar_logic::distribute::linkto::{self, COPYING_MARKS, Phase};
 use mortar_types::fop::{
@@ -24,8 +26,8 @@ use mortar_types::{Context, Dict, Fd, FileType, Iatt, Outcome, Request, Value, k
 use mortar_wire::fop::Sequence;
 
 use super::lock::{Step, name_unlock, size_lock};
-use super::look::{FileState, follows_flip};
-use super::own_requests::{internal, only_if_link, plain_xattrs, pointer};
+use super::look::FileState;
+use super::own_requests::{early_xattrs, internal, late_xattrs, only_if_link, pointer};
 use super::{File, Migration, Moved, Mover, Subvolume, WriterLock};
 
 struct Quick<'a> {
@@ -113,7 +115,7 @@ impl Quick<'_> {
         if !content.is_empty() {
             after.push(Write::new(gfid, Fd::ANONYMOUS, 0, content).into());
         }
-        let xattrs = plain_xattrs(&look.xattrs);
+        let xattrs = early_xattrs(&look.xattrs);
         if xattrs.keys().next().is_some() {
             after.push(Setxattr { gfid, flags: 0, dict: Some(xattrs), xdata: Some(internal()) }.into());
         }
@@ -153,10 +155,7 @@ impl Quick<'_> {
     async fn flip(&self, look: &FileState) -> Option<()> {
         let gfid = self.migration.file.gfid;
         let mut after: Vec<Request> = Vec::with_capacity(5);
-        let mut late = Dict::new();
-        for (key, value) in look.xattrs.iter().filter(|(key, _)| follows_flip(key)) {
-            late.set(key.clone(), Value::Ptr(value.clone()));
-        }
+        let late = late_xattrs(&look.xattrs, &BTreeMap::new());
         if late.keys().next().is_some() {
             after.push(Setxattr { gfid, flags: 0, dict: Some(late), xdata: Some(internal()) }.into());
         }

@@ -1,9 +1,12 @@
 //! Symlinks, devices, fifos, sockets: made anew at the target, then removed from the source. They have no contents, so
 //! there is nothing for clients to follow; between the two steps lookups find both alike.
+//!
+//! A replica set holds changes of the source back meanwhile. On a single brick they are brought over afterwards.
 
 use bytes::Bytes;
-use mortar_types::fop::{Mknod, Readlink, Setattr, Setxattr, Symlink, setattr_valid};
-use mortar_types::{Dict, Errno, FileType, Iatt, Value, keys};
+use mortar_api::rebalance::SkipReason;
+use mortar_types::fop::{Mknod, Readlink, Setxattr, Symlink, Unlink};
+use mortar_types::{Context, Dict, Errno, FileType, FopKind, Iatt, Value, keys};
 
 use super::look::FileState;
 use super::own_requests::{internal, only_if_link};
@@ -12,13 +15,24 @@ use super::{Error, File, Moved, Mover, Subvolume, links, unlink};
 /// Moves a special file with its other names. Can be repeated after a crash at any point.
 pub(super) async fn migrate(
     mover: &Mover,
+    names: (&File, &[File]),
+    source: &Subvolume,
+    target: &Subvolume,
+) -> Result<Moved, Error> {
+    let moved = mover.with_attributes_locked((names.0.gfid, source), Box::pin(transfer(mover, names, source, target)));
+    let subvolume = source.name().to_owned();
+    moved.await.map_err(|failure| Error::Fop { subvolume, kind: FopKind::Inodelk, errno: failure.errno })?
+}
+
+async fn transfer(
+    mover: &Mover,
     (file, others): (&File, &[File]),
     source: &Subvolume,
     target: &Subvolume,
-    look: &FileState,
 ) -> Result<Moved, Error> {
+    let Some(look) = &mover.look(file, source, false).await? else { return Ok(Moved::Skipped(SkipReason::Gone)) };
     if look.stat.nlink as usize > others.len() + 1 {
-        return Ok(Moved::Skipped(mortar_api::rebalance::SkipReason::HardLinks));
+        return Ok(Moved::Skipped(SkipReason::HardLinks));
     }
     let names = || others.iter().chain([file]);
     let (mut is_made, mut link_files) = (false, Vec::new());
@@ -44,14 +58,33 @@ pub(super) async fn migrate(
     for name in names().filter(|_| !others.is_empty()) {
         links::link(mover, name, target, internal().with(keys::FORCE_REPLACE, Value::str("yes"))).await?;
     }
-    dress(mover, file, target, look).await?;
+    let copy = mover.look(file, target, false).await?;
+    if let Some(copy) = copy.filter(|copy| !is_in_use(copy, look)) {
+        update(mover, target, &copy, look).await?;
+    }
+    let mut last = mover.look(file, source, false).await?.unwrap_or_else(|| look.clone());
     for name in names() {
         // Only the name of `file` is locked, so another one may have a new file by now.
-        unlink(mover, name, source, internal().with(keys::ONLY_INODE, Value::Gfid(file.gfid))).await?;
+        let xdata = internal().with(keys::ONLY_INODE, Value::Gfid(file.gfid)).with(keys::IATT_IN_XATTR, Value::Int(1));
+        let request = Unlink { parent: name.parent, name: name.name.clone(), flags: 0, xdata: Some(xdata) };
+        let xdata = mover.find(source, request).await?.and_then(|reply| reply.xdata);
+        // Its times are those of the brick's disk, not the file's.
+        if let Some(&Iatt { mode, uid, gid, .. }) = xdata.as_ref().and_then(|it| it.get(keys::IATT_IN_XATTR)?.as_iatt())
+        {
+            last = last.with_stat(Iatt { mode, uid, gid, ..last.stat });
+        }
     }
+    update(mover, target, look, &last).await?;
     Ok(Moved::Moved(0))
 }
 
+/// Whether clients have changed a copy that has got its owner. Only their changes move the change time, if the bricks
+/// keep times.
+fn is_in_use(copy: &FileState, look: &FileState) -> bool {
+    look.mdata.is_some() && copy.stat.ctime > look.stat.ctime && (copy.stat.uid != 0 || look.stat.uid == 0)
+}
+
+/// Makes the copy with its owner, times and xattrs, because clients may find it at once.
 async fn make(
     mover: &Mover,
     file: &File,
@@ -64,14 +97,16 @@ async fn make(
     if let Some(mdata) = &look.mdata {
         xdata.set(keys::XATTR_MDATA, mdata.clone());
     }
+    look.xattrs.iter().for_each(|(key, value)| xdata.set(key.clone(), Value::Ptr(value.clone())));
+    let owner = Mover { ctx: Context { uid: look.stat.uid, gid: look.stat.gid, ..mover.ctx.clone() } };
     let (parent, name, xdata) = (file.parent, file.name.clone(), Some(xdata));
     if look.stat.file_type() == Some(FileType::Symlink) {
         let request = Readlink { gfid: file.gfid, size: 4096, xdata: None };
         let link: Bytes = mover.must(source, request).await?.target;
-        mover.must(target, Symlink { parent, name, umask: 0, target: link, xdata }).await?;
+        owner.must(target, Symlink { parent, name, umask: 0, target: link, xdata }).await?;
     } else {
         let dev = look.stat.encoded_rdev().into();
-        let made = mover.must(target, Mknod { parent, dev, mode: look.stat.mode, umask: 0, name, xdata }).await?;
+        let made = owner.must(target, Mknod { parent, dev, mode: look.stat.mode, umask: 0, name, xdata }).await?;
         // An older brick that still has the link file links that instead.
         if made.stat.file_type() != look.stat.file_type() {
             return Err(Error::OtherFile { subvolume: target.name().to_owned() });
@@ -80,21 +115,20 @@ async fn make(
     Ok(())
 }
 
-async fn dress(mover: &Mover, file: &File, target: &Subvolume, look: &FileState) -> Result<(), Error> {
-    let mut valid = setattr_valid::UID | setattr_valid::GID | setattr_valid::ATIME | setattr_valid::MTIME;
-    if look.stat.file_type() != Some(FileType::Symlink) {
-        valid |= setattr_valid::MODE;
+/// Gives the copy the attributes and xattrs in which `new` differs from `old`.
+async fn update(mover: &Mover, target: &Subvolume, old: &FileState, new: &FileState) -> Result<(), Error> {
+    let gfid = old.stat.gfid;
+    mover.catch_up(target, old, new).await?;
+    // The target's host may have given the copy a label of its own.
+    for gone in old.xattrs.keys().filter(|key| !new.xattrs.contains_key(*key) && *key != "security.selinux") {
+        mover.remove_xattr(target, gfid, gone).await?;
     }
-    let stat = Iatt { mode: look.mode(), ..look.stat };
-    mover.must(target, Setattr { gfid: file.gfid, stat, valid, xdata: None }).await?;
-    let mut dict = Dict::new();
-    for (key, value) in &look.xattrs {
-        dict.set(key.clone(), Value::Ptr(value.clone()));
-    }
+    let changed = new.xattrs.iter().filter(|(key, value)| old.xattrs.get(*key) != Some(value));
+    let dict: Dict = changed.map(|(key, value)| (key.clone().into(), Value::Ptr(value.clone()))).collect();
     if dict.keys().next().is_none() {
         return Ok(());
     }
-    let request = Setxattr { gfid: file.gfid, flags: 0, dict: Some(dict), xdata: Some(internal()) };
+    let request = Setxattr { gfid, flags: 0, dict: Some(dict), xdata: Some(internal()) };
     match mover.must(target, request).await {
         Err(error) if error.errno() == Some(Errno::EOPNOTSUPP) => Ok(()),
         outcome => outcome.map(drop),

@@ -197,9 +197,10 @@ impl OneDirectory<'_> {
             return Ok(if crawl.volume.away().is_some() { Ended::Interrupted } else { Ended::Again });
         }
         // The node that moves the last file finds nothing left to move. Where no file has to move, one node checks for
-        // all.
+        // all; in a removal each does, because that one may not take part.
         let may_settle = !crawl.job.dry_run && layout.commit_hash() != crawl.job.commit_hash();
-        if may_settle && (misplaced || share.keeps(self.gfid)) && self.all_are_found(&layout).await? {
+        let checks = misplaced || crawl.job.mode == Mode::Decommission || share.keeps(self.gfid);
+        if may_settle && checks && self.all_are_found(&layout).await? {
             self.settle().await;
         }
         Ok(Ended::Done)

@@ -4,11 +4,12 @@
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
 
+use mortar_logic::distribute::linkto;
 use mortar_sys::{Loc, at};
-use mortar_types::fop::Open;
-use mortar_types::keys::USED_SPARE_ROOM;
+use mortar_types::fop::{self, Fstat, Open};
+use mortar_types::keys::{IATT_IN_XATTR, USED_SPARE_ROOM};
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_TRUNC};
-use mortar_types::{Context, Effect, Errno, Outcome, Reply, Request, Value};
+use mortar_types::{Context, Effect, Errno, Iatt, Outcome, Reply, Request, Value};
 use rustix::fs::Stat;
 
 use crate::done::{Done, once};
@@ -100,12 +101,12 @@ impl StoreParts {
     fn perform_unless_done(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         let is_of_attributes = matches!(request.effect(), Effect::Attributes | Effect::Xattrs | Effect::Marks);
         let _changing = request.gfid().filter(|_| is_of_attributes).map(|gfid| self.changes().attributes(gfid));
-        let Some(answer) = self.done.of(&mut request) else { return self.perform_with_room(ctx, request) };
+        let Some(answer) = self.done.of(&mut request) else { return self.perform_and_tell(ctx, request) };
         let created = if let Request::Create(create) = &request { Some(create.flags) } else { None };
         let mut is_first = false;
         let outcome = once(&answer, || {
             is_first = true;
-            self.perform_with_room(ctx, request)
+            self.perform_and_tell(ctx, request)
         });
         match (outcome?, created) {
             (Reply::CreateReply(mut reply), Some(flags)) if !is_first => {
@@ -116,6 +117,31 @@ impl StoreParts {
             }
             (reply, _) => Ok(reply),
         }
+    }
+
+    /// Performs a fop. If it asks for them, even a failure carries the attributes of an inode that a move may have left
+    /// behind, so that the client follows the file.
+    fn perform_and_tell(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        let is_asked = request.xdata().is_some_and(|xdata| xdata.contains(IATT_IN_XATTR));
+        let (Some(gfid), fd) = (request.gfid().filter(|_| is_asked), request.fd()) else {
+            return self.perform_with_room(ctx, request);
+        };
+        let mut outcome = self.perform_with_room(ctx, request);
+        let xdata = match &mut outcome {
+            Ok(reply) => reply.xdata_mut(),
+            Err(failure) => &mut failure.xdata,
+        };
+        if !xdata.as_ref().is_some_and(|xdata| xdata.contains(IATT_IN_XATTR)) {
+            let found = match fd {
+                Some(fd) => self.stats().fstat(&Fstat { gfid, fd, xdata: None }),
+                None => self.stats().stat(&fop::Stat { gfid, xdata: None }),
+            };
+            let is_left = |stat: &Iatt| linkto::may_be_link(stat) || !stat.is_regular() && stat.nlink == 0;
+            if let Some(stat) = found.ok().map(|found| found.stat).filter(is_left) {
+                xdata.get_or_insert_default().set(IATT_IN_XATTR, Value::Iatt(Box::new(stat)));
+            }
+        }
+        outcome
     }
 
     /// Performs a fop. A change that the client has answered early may use the spare room when the disk is full.

@@ -2,7 +2,7 @@
 
 use mortar_types::fop::{
     CopyFileRange, Fallocate, Fsetattr, Getxattr, Ipc, Link, Rchecksum, Removexattr, Seek, SeekWhat, Setattr, Setxattr,
-    Truncate, Write, Xattrop, XattropOp, Zerofill, setattr_valid,
+    Stat, Truncate, Write, Xattrop, XattropOp, Zerofill, setattr_valid,
 };
 use mortar_types::keys::{BLAKE3, WRITE_IS_APPEND};
 use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Pid, Value, key};
@@ -40,6 +40,19 @@ fn xattrs_are_set_read_listed_and_removed() {
     let bulk = Dict::new().with("trusted.b", Value::Int(0)).with("user.gone", Value::Int(0));
     assert_eq!(remove("", Some(bulk)), Ok(()));
     assert!(!xattrs_on_disk(&brick.root().join("f")).contains_key("trusted.b"));
+}
+
+#[test]
+fn the_second_name_that_xfs_gives_an_acl_is_not_listed() {
+    let Some(brick) = Brick::new() else { return };
+    let gfid = brick.create(Gfid::ROOT, "f", b"").expect("it is new");
+    // The count of entries, and for each its tag, id and rights: the owner, a user, the group, the mask and others.
+    let entries = [1_u32, 2, 4, 0x10, 0x20].map(|tag| [tag, 5, 6 << 16].map(u32::to_be_bytes).concat());
+    brick.setxattr(gfid, "trusted.SGI_ACL_FILE", &[vec![0, 0, 0, 5], entries.concat()].concat()).expect("it is set");
+    let listed = brick.call(Getxattr { gfid, name: None, xdata: None }).expect("it lists").dict;
+    let xdata = Some(Dict::new().with("list-xattr", Value::Int(1)));
+    let for_heals = brick.call(Stat { gfid, xdata }).expect("it is there").xdata;
+    assert_eq!([listed, for_heals].iter().flatten().flat_map(Dict::keys).find(|key| key.contains("SGI")), None);
 }
 
 /// A client that shards files asks for the whole file's size this way, and fails the call without it.

@@ -14,7 +14,7 @@ use mortar_types::fop::{
 use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, Request, SubvolId, Value, keys};
 
 use crate::fops::file::Files;
-use crate::fops::migrating::{Moves, is_marked};
+use crate::fops::migrating::{Moves, is_marked, save_mode};
 use crate::namespace::directory::Directories;
 use crate::namespace::heal::is_kept_by_mds;
 use crate::namespace::lookup::Lookups;
@@ -129,6 +129,7 @@ impl Attributes {
         let wanted = *mode;
         *mode |= COPYING_MARKS;
         let reply = self.files.call(ctx, request).await?;
+        save_mode(&root, &source, gfid, wanted).await?;
         let Location::File(at) = self.lookups.whereabouts(ctx, gfid).await? else { return Ok(reply) };
         // The move may have ended meanwhile. Then the mode must not keep the marks.
         let has_ended =
@@ -288,8 +289,9 @@ async fn change_dir_xattrs(ctx: &Context, dir: &Dir, kept: bool, request: Reques
         mark_mds(&root, set.get(keeper), dir.gfid, -1).await?;
     }
     let first = set.get(keeper).call(ctx, request.clone()).await;
-    if first.is_err() {
-        if marked {
+    if let Err(failure) = &first {
+        // After these errors the change may have been made.
+        if marked && !matches!(failure.errno, Errno::ENOTCONN | Errno::EIO) {
             drop(mark_mds(&root, set.get(keeper), dir.gfid, 1).await);
         }
         return first;

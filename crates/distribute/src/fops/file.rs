@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use mortar_logic::distribute::linkto::{self, Phase};
-use mortar_types::fop::{CopyFileRange, Write};
+use mortar_types::fop::{CopyFileRange, Fsetxattr, Ftruncate, Open, Setxattr, Truncate, Write};
+use mortar_types::open_flags::{O_ACCMODE, O_TRUNC};
 use mortar_types::{Context, Dict, Effect, Errno, Failure, Fd, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
 
-use crate::fops::migrating::{Moves, stat_of};
+use crate::fops::migrating::{Moves, mode_set_by, stat_of};
 use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::single;
@@ -61,6 +62,26 @@ impl Files {
         }
     }
 
+    /// Truncates by a request of its own, whose reply shows whether the file moves.
+    pub(crate) async fn open(&self, ctx: &Context, request: Open) -> Outcome<Reply> {
+        let Open { gfid, flags, .. } = request;
+        let opened = self.call(ctx, Open { flags: flags & !O_TRUNC, ..request }.into()).await?;
+        if let Reply::OpenReply(reply) = &opened
+            && flags & O_TRUNC != 0
+        {
+            let truncate = match flags & O_ACCMODE {
+                // An fd for reading cannot truncate.
+                0 => Truncate { gfid, offset: 0, xdata: None }.into(),
+                _ => Ftruncate { gfid, fd: reply.fd, offset: 0, xdata: None }.into(),
+            };
+            if let Err(failure) = self.call(ctx, truncate).await {
+                self.fds.release(reply.fd);
+                return Err(failure);
+            }
+        }
+        Ok(opened)
+    }
+
     /// The subvolume on which the file was seen last; `None` for a directory.
     pub(super) async fn place(&self, ctx: &Context, gfid: Gfid, open: Option<&OpenFd>) -> Outcome<Option<Arc<Subvol>>> {
         if let Some(Location::File(at)) = self.memories.inodes.get(&gfid) {
@@ -86,8 +107,8 @@ impl Files {
         let mut last = Failure::from(Errno::EIO);
         for hop in 0..HOPS_MAX {
             let outcome = self.send(ctx, &at, open.as_deref(), request.clone()).await;
-            let moved = match &outcome {
-                Ok(reply) if self.moves.is_left_behind(reply, open.as_deref()) => {
+            let moved = match (&outcome, stat_of(&outcome)) {
+                (_, Some(stat)) if self.moves.is_left_behind(stat, open.as_deref()) => {
                     let now = self.moves.lives_at(ctx, gfid).await;
                     if matches!(&now, Ok(Some(now)) if Arc::ptr_eq(now, &at)) {
                         let is_other = match &open {
@@ -100,14 +121,20 @@ impl Files {
                         // The lookup found the file only because a brick of this subvolume has missed its removal.
                         return self.finish(ctx, gfid, &at, &request, outcome);
                     }
-                    self.moves.keep_link(ctx, gfid, &at, reply, &request).await;
-                    leave_nameless_inode(&at, open.as_deref(), reply, now)?
+                    self.moves.keep_link(ctx, gfid, &at, stat, &request).await;
+                    leave_nameless_inode(&at, open.as_deref(), stat, now)?
                 }
-                Ok(reply) => self.heed_phase(ctx, gfid, &at, open.as_deref(), &request, reply).await?,
-                Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE | Errno::EBADF) => {
+                (_, Some(stat)) if linkto::may_be_link(stat) => self.pass_link(ctx, gfid, &at, stat, &request).await?,
+                (Ok(reply), Some(stat)) if linkto::phase(stat) == Phase::Copying => {
+                    self.heed_copy(ctx, &at, open.as_deref(), &request, (reply, stat)).await?;
+                    None
+                }
+                (Err(failure), _) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE | Errno::EBADF) => {
                     self.moves.moved_away(ctx, gfid, &at).await?
                 }
-                Err(_) => None,
+                // A link file gives no rights.
+                (Err(Failure { errno: Errno::EACCES, .. }), _) => self.moves.new_home(ctx, gfid, &at).await?,
+                _ => None,
             };
             match moved {
                 Some(target) if !Arc::ptr_eq(&target, &at) => {
@@ -124,46 +151,44 @@ impl Files {
         Err(last)
     }
 
-    /// Does what a move of the file requires after a request has succeeded at `at`. Returns the subvolume where the request must be
-    /// repeated, because `at` has only a link file now.
-    async fn heed_phase(
+    /// Does what a running move requires after a request has succeeded at its source `at`.
+    async fn heed_copy(
+        &self,
+        ctx: &Context,
+        at: &Arc<Subvol>,
+        open: Option<&OpenFd>,
+        request: &Request,
+        (reply, stat): (&Reply, &Iatt),
+    ) -> Outcome<()> {
+        let gfid = request.gfid().ok_or(Errno::ENOSYS)?;
+        if !is_repeated(request) {
+            self.moves.keep_marks(ctx, gfid, at, reply, request).await;
+            return self.moves.set_owner_at_copy(ctx, at, stat, request).await;
+        }
+        match append_in_place(request, open, reply) {
+            Some(write) => self.repeat_at_target(ctx, gfid, at, None, &write).await,
+            None => self.repeat_at_target(ctx, gfid, at, open, request).await,
+        }
+    }
+
+    /// Returns the subvolume where a request must be repeated, if `at` has answered it from a link file.
+    async fn pass_link(
         &self,
         ctx: &Context,
         gfid: Gfid,
         at: &Arc<Subvol>,
-        open: Option<&OpenFd>,
+        stat: &Iatt,
         request: &Request,
-        reply: &Reply,
     ) -> Outcome<Option<Arc<Subvol>>> {
-        match stat_of(reply).map(linkto::phase) {
-            Some(Phase::Copying) if is_repeated(request) => {
-                let appended = append_in_place(request, open, reply);
-                let (open, change) = match &appended {
-                    Some(write) => (None, write),
-                    None => (open, request),
-                };
-                self.repeat_at_target(ctx, gfid, at, open, change).await?;
-                Ok(None)
-            }
-            Some(Phase::Moved) => {
-                let target = match self.moves.link_target(ctx, gfid, at).await? {
-                    // The copy that has answered may have missed the xattr.
-                    None => self.moves.moved_away(ctx, gfid, at).await?,
-                    named => named,
-                };
-                if target.is_some() {
-                    self.moves.keep_link(ctx, gfid, at, reply, request).await;
-                }
-                Ok(target)
-            }
-            _ => {
-                if let Some(pre) = stat_of(reply) {
-                    self.moves.keep_marks(ctx, gfid, at, pre, request).await;
-                    self.moves.set_owner_at_copy(ctx, at, pre, request).await?;
-                }
-                Ok(None)
-            }
+        let target = match self.moves.link_target(ctx, gfid, at).await? {
+            // The copy that has answered may have missed the xattr.
+            None => self.moves.moved_away(ctx, gfid, at).await?,
+            named => named,
+        };
+        if target.is_some() {
+            self.moves.keep_link(ctx, gfid, at, stat, request).await;
         }
+        Ok(target)
     }
 
     pub(super) async fn send(
@@ -203,6 +228,13 @@ impl Files {
         if let Reply::WriteReply(reply) = &mut reply {
             reply.is_synced &= linkto::phase(&reply.post) == Phase::Resting;
         }
+        // A change of owner may have left one of the two marks.
+        if let Reply::ChangeReply(change) = &mut reply
+            && linkto::phase(&change.pre) == Phase::Copying
+            && mode_set_by(request).is_none()
+        {
+            change.post.mode &= !linkto::COPYING_MARKS;
+        }
         for stat in stats_of(&mut reply) {
             linkto::strip(stat);
         }
@@ -238,6 +270,10 @@ impl Files {
         if is_content(&request) {
             request.xdata_mut().get_or_insert_with(Dict::new).set(PROTECT_WRITES, Value::Int(1));
         }
+        // The copy gets the file's xattrs at some moment of the move, so it may have this one or lack it.
+        if let Request::Setxattr(Setxattr { flags, .. }) | Request::Fsetxattr(Fsetxattr { flags, .. }) = &mut request {
+            *flags = 0;
+        }
         // As root: the copy has the mode of a link file, which the caller could not change. The change of the file itself
         // was permitted.
         let root = internal(ctx);
@@ -251,7 +287,7 @@ impl Files {
             outcome = self.send(&root, &target, None, request).await;
         }
         match outcome {
-            Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(()),
+            Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE | Errno::ENODATA) => Ok(()),
             Err(failure) => Err(failure),
             Ok(_) => Ok(()),
         }
@@ -291,7 +327,15 @@ impl Files {
         if let Some(into) = into {
             request.fd_out = into.at(&target).await?;
         }
-        Ok(target.fop(ctx, request).await?.into())
+        let reply = match target.fop(ctx, request).await {
+            Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => return Err(Errno::EXDEV.into()),
+            copied => copied?,
+        };
+        // A move may have begun since, or an fd may lead to what an earlier one has left.
+        if [&reply.stat, &reply.post].into_iter().any(|stat| linkto::phase(stat) != Phase::Resting) {
+            return Err(Errno::EXDEV.into());
+        }
+        Ok(reply.into())
     }
 
     /// Sends a fop to a file's subvolume, or to a directory's keeper.
@@ -320,12 +364,12 @@ impl Files {
     }
 }
 
-/// The inode that gave `reply` has no name at `at` any more, and `now` says where the file has one. Notes that in the open file, and
+/// The inode of `stat` has no name at `at` any more, and `now` says where the file has one. Notes that in the open file, and
 /// returns the subvolume where the request must be repeated.
 fn leave_nameless_inode(
     at: &Arc<Subvol>,
     open: Option<&OpenFd>,
-    reply: &Reply,
+    stat: &Iatt,
     now: Outcome<Option<Arc<Subvol>>>,
 ) -> Outcome<Option<Arc<Subvol>>> {
     match (open, &now) {
@@ -339,7 +383,7 @@ fn leave_nameless_inode(
     match now {
         Ok(now) => Ok(now),
         // The file is on a subvolume that does not answer.
-        Err(failure) if stat_of(reply).is_some_and(linkto::may_be_link) => {
+        Err(failure) if linkto::may_be_link(stat) => {
             cov_mark::hit!(file_has_left_for_a_silent_brick);
             Err(failure)
         }
@@ -372,6 +416,7 @@ fn append_in_place(request: &Request, open: Option<&OpenFd>, reply: &Reply) -> O
 /// Whether the request must ask in its xdata for the attributes that show the phase of a move: its reply has none.
 const fn asks_for_stat(request: &Request) -> bool {
     matches!(request.effect(), Effect::Xattrs)
+        || matches!(request, Request::Getxattr(_) | Request::Fgetxattr(_) | Request::Seek(_))
 }
 
 /// Gives the reply to an XATTROP attributes that show the phase of a move. Bricks return the mode alone there.

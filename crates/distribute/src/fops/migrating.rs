@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use mortar_logic::distribute::linkto::{self, COPYING_MARKS, Phase};
-use mortar_types::fop::{LookupReply, Setattr, Stat, setattr_valid};
-use mortar_types::{Context, Errno, Gfid, Iatt, Outcome, Reply, Request, keys};
+use mortar_types::fop::{LookupReply, Setattr, Setxattr, Stat, setattr_valid};
+use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
 
 use crate::namespace::lookup::Lookups;
 use crate::state::fds::OpenFd;
@@ -16,7 +16,13 @@ use crate::state::subvols::Subvol;
 use crate::steps::ask::look_at;
 use crate::steps::former_names::has_come_to;
 use crate::steps::links;
-use crate::steps::own_requests::internal;
+use crate::steps::own_requests::{internal, internal_xdata};
+
+/// Set on the source of a move beside the link xattr: its mode without the marks, big-endian. The marks are two bits that
+/// the file may have of its own. Without this xattr, a mover would have to guess them. GlusterFS ignores it.
+pub const XATTR_MODE: &str = "trusted.mortar.migrate-mode";
+
+const XATTR_REPLACE: u32 = 2;
 
 /// Finds files that move between subvolumes.
 pub(crate) struct Moves {
@@ -36,9 +42,11 @@ impl Moves {
 
     /// Whether the inode that answered has lost its last name on its subvolume, as the source of a move does. The file
     /// may exist on another subvolume, or on this one as another inode.
-    pub(crate) fn is_left_behind(&self, reply: &Reply, open: Option<&OpenFd>) -> bool {
+    pub(crate) fn is_left_behind(&self, stat: &Iatt, open: Option<&OpenFd>) -> bool {
         self.members.set().len() > 1
-            && stat_of(reply).is_some_and(|stat| stat.is_regular() && stat.nlink == 0)
+            && !stat.is_dir()
+            && !stat.is_empty()
+            && stat.nlink == 0
             && !open.is_some_and(|open| open.is_nameless.load(Ordering::Relaxed))
     }
 
@@ -124,18 +132,28 @@ impl Moves {
         }
     }
 
-    /// Restores the marks of a move in a file's mode. A SETATTR that was sent before the move began has removed them.
-    pub(crate) async fn keep_marks(&self, ctx: &Context, gfid: Gfid, at: &Arc<Subvol>, pre: &Iatt, request: &Request) {
-        let Some(mode) = mode_set_by(request) else { return };
-        if linkto::phase(pre) != Phase::Copying || mode & COPYING_MARKS == COPYING_MARKS {
+    /// Restores the marks of a move in a file's mode. A chmod that was sent before the move began has removed them, or a
+    /// change of owner, which takes the set-group-ID bit from a program.
+    pub(crate) async fn keep_marks(
+        &self,
+        ctx: &Context,
+        gfid: Gfid,
+        at: &Arc<Subvol>,
+        reply: &Reply,
+        request: &Request,
+    ) {
+        let Reply::ChangeReply(change) = reply else { return };
+        if linkto::phase(&change.pre) != Phase::Copying || linkto::phase(&change.post) == Phase::Copying {
             return;
         }
+        let mode = mode_set_by(request).unwrap_or(change.post.mode & !COPYING_MARKS);
         let root = internal(ctx);
         if !look_at(&root, at, gfid).await.is_ok_and(|reply| is_marked(&reply)) {
             // No move is running: the bits were part of the file's own mode.
             return;
         }
-        if let Err(failure) = links::set_mode(&root, at, gfid, mode | COPYING_MARKS).await {
+        let marked = links::set_mode(&root, at, gfid, mode | COPYING_MARKS).await;
+        if let Err(failure) = marked.and(save_mode(&root, at, gfid, mode).await) {
             tracing::warn!(%gfid, errno = %failure.errno, "a file being moved lost its mark");
         }
         // The mover may have given up meanwhile. Then the marks must be removed again.
@@ -178,20 +196,22 @@ impl Moves {
 
     /// Restores the mode of a link file after a chmod that was meant for the file has reached it just after a move.
     /// With another mode, clients would take the link file for the real one.
-    pub(crate) async fn keep_link(
-        &self,
-        ctx: &Context,
-        gfid: Gfid,
-        at: &Arc<Subvol>,
-        reply: &Reply,
-        request: &Request,
-    ) {
-        if mode_set_by(request).is_none() || !stat_of(reply).is_some_and(linkto::may_be_link) {
+    pub(crate) async fn keep_link(&self, ctx: &Context, gfid: Gfid, at: &Arc<Subvol>, pre: &Iatt, request: &Request) {
+        if mode_set_by(request).is_none() || !linkto::may_be_link(pre) {
             return;
         }
         if let Err(failure) = links::make_mode_of_link(&internal(ctx), at, gfid).await {
             tracing::warn!(%gfid, errno = %failure.errno, "cannot restore the mode of a link file");
         }
+    }
+}
+
+/// Tells the mover the mode that a client has given the file at `at`. A mover of GlusterFS has saved none.
+pub(crate) async fn save_mode(root: &Context, at: &Subvol, gfid: Gfid, mode: u32) -> Outcome<()> {
+    let dict = Some(Dict::new().with(XATTR_MODE, Value::ptr((mode & 0o7777).to_be_bytes().to_vec())));
+    match at.fop(root, Setxattr { gfid, flags: XATTR_REPLACE, dict, xdata: internal_xdata() }).await {
+        Err(failure) if matches!(failure.errno, Errno::ENODATA | Errno::ENOENT | Errno::ESTALE) => Ok(()),
+        outcome => outcome.map(drop),
     }
 }
 
@@ -202,18 +222,19 @@ pub(crate) fn is_marked(reply: &LookupReply) -> bool {
 }
 
 /// The attributes that show a file's phase at the time of the request, which may have changed the mode.
-pub(crate) fn stat_of(reply: &Reply) -> Option<&Iatt> {
-    match reply {
-        Reply::StatReply(r) => Some(&r.stat),
-        Reply::ReadReply(r) => Some(&r.stat),
-        Reply::WriteReply(r) => Some(&r.post),
-        Reply::ChangeReply(r) => Some(&r.pre),
-        Reply::AckReply(_) | Reply::DictReply(_) => reply.xdata()?.get(keys::IATT_IN_XATTR)?.as_iatt(),
-        _ => None,
-    }
+pub(crate) fn stat_of(outcome: &Outcome<Reply>) -> Option<&Iatt> {
+    let xdata = match outcome {
+        Ok(Reply::StatReply(r)) => return Some(&r.stat),
+        Ok(Reply::ReadReply(r)) => return Some(&r.stat),
+        Ok(Reply::WriteReply(r)) => return Some(&r.post),
+        Ok(Reply::ChangeReply(r)) => return Some(&r.pre),
+        Ok(reply) => reply.xdata(),
+        Err(failure) => failure.xdata.as_ref(),
+    };
+    xdata?.get(keys::IATT_IN_XATTR)?.as_iatt()
 }
 
-const fn mode_set_by(request: &Request) -> Option<u32> {
+pub(crate) const fn mode_set_by(request: &Request) -> Option<u32> {
     match request {
         Request::Setattr(r) if r.valid & setattr_valid::MODE != 0 => Some(r.stat.mode),
         Request::Fsetattr(r) if r.valid & setattr_valid::MODE != 0 => Some(r.stat.mode),

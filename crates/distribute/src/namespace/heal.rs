@@ -10,8 +10,8 @@ use mortar_logic::distribute::hash::davies_meyer;
 use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, LayoutSlot, Part};
 use mortar_logic::distribute::merge;
 use mortar_logic::heal::metadata::is_healed_xattr;
-use mortar_types::fop::{Getxattr, Setattr, Setxattr, setattr_valid};
-use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Mdata, Outcome, SubvolId, SubvolMap, Value, keys};
+use mortar_types::fop::{Getxattr, Removexattr, Setattr, Setxattr, setattr_valid};
+use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Mdata, Outcome, SubvolId, SubvolMap, Value, key, keys};
 
 use crate::namespace::view::View;
 use crate::state::memory::{Location, Memories};
@@ -150,9 +150,11 @@ pub(crate) async fn copy_attributes(root: &Context, set: &Subvols, stat: &Iatt, 
     set.broadcast(root, to, &Setattr { gfid: stat.gfid, stat: *stat, valid, xdata: internal_xdata() }).await;
 }
 
-/// Copies user xattrs from the mds to the other subvolumes, and clears the mark on the mds. Returns whether it worked.
+/// Copies the xattrs of applications from the mds to the other subvolumes, and clears the mark on the mds. Returns whether it worked.
 async fn settle_xattrs(root: &Context, set: &Subvols, gfid: Gfid, mds: SubvolId) -> bool {
-    if !copy_xattrs(root, set, gfid, mds, |id| id != mds).await {
+    if !copy_xattrs(root, set, gfid, mds, |id| id != mds).await
+        || remove_other_xattrs(root, set, gfid, mds).await.is_err()
+    {
         return false;
     }
     let zero = Dict::new().with(keys::XATTR_DHT_MDS, Value::ptr(vec![0; 4]));
@@ -160,8 +162,25 @@ async fn settle_xattrs(root: &Context, set: &Subvols, gfid: Gfid, mds: SubvolId)
     set.get(mds).fop(root, setxattr).await.is_ok()
 }
 
-/// Gives `to` the xattrs that applications have set at `from`. Of those that the mds keeps, it also removes the ones
-/// that `from` no longer has.
+/// Removes the xattrs of applications that the mds no longer has. Bricks do that only for those that GlusterFS keeps.
+async fn remove_other_xattrs(root: &Context, set: &Subvols, gfid: Gfid, mds: SubvolId) -> Outcome<()> {
+    let list = async |id: SubvolId| {
+        let listed = set.get(id).fop(root, Getxattr { gfid, name: None, xdata: None }).await;
+        listed.map(|listed| listed.dict.unwrap_or_default())
+    };
+    for id in set.ids().filter(|id| *id != mds) {
+        // In this order: a new xattr reaches the mds first.
+        let (found, wanted) = (list(id).await?, list(mds).await?);
+        for key in found.keys().filter(|key| is_of_applications(key) && !wanted.contains(key)) {
+            let name = key::to_bytes(key).into_owned().into();
+            set.get(id).fop(root, Removexattr { gfid, name, xdata: internal_xdata() }).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives `to` the xattrs that applications have set at `from`. Bricks also remove the user xattrs and ACLs that `from` no
+/// longer has.
 pub(crate) async fn copy_xattrs(
     root: &Context,
     set: &Subvols,
@@ -175,7 +194,7 @@ pub(crate) async fn copy_xattrs(
         .dict
         .iter()
         .flat_map(Dict::iter)
-        .filter(|(key, _)| is_kept_by_mds(key) || is_of_applications(key))
+        .filter(|(key, _)| is_kept_by_mds(key))
         .map(|(key, value)| (key.to_owned().into(), value.clone()))
         .collect();
     let xdata = internal_xdata().map(|xdata| xdata.with(keys::SYNC_BACKEND_XATTRS, Value::Int(1)));
@@ -244,17 +263,15 @@ pub(crate) fn view_commit(layout: &Layout) -> u32 {
     layout.slots().iter().find_map(|(_, slot)| slot.part().map(|part| part.commit_hash)).unwrap_or(COMMIT_INVALID)
 }
 
-/// Which xattrs of a directory the mds keeps for all (`dht-common.c` mds_xattr_keys).
+/// Which xattrs of a directory the mds keeps for all. GlusterFS keeps fewer (`dht-common.c` mds_xattr_keys).
 pub(crate) fn is_kept_by_mds(key: &str) -> bool {
-    key.starts_with("user.")
-        || key == keys::XATTR_ACL_ACCESS
-        || key == keys::XATTR_ACL_DEFAULT
+    is_of_applications(key)
         || key == "security.selinux"
         || key == "trusted.glusterfs.selinux"
         || key.starts_with("trusted.glusterfs.quota.limit")
 }
 
-/// Whether a privileged xattr is an application's, such as Samba's `security.NTACL`, and not one of a brick or its disk.
+/// Whether an xattr is an application's, such as Samba's `security.NTACL`, and not one of a brick or its disk.
 fn is_of_applications(key: &str) -> bool {
     is_healed_xattr(key) && !key.starts_with("trusted.glusterfs.")
 }

@@ -89,25 +89,28 @@ async fn a_listing_is_whole_when_subvolumes_come_back_before_its_end() {
 
 /// Metadata cannot be changed while the mds is down. Changes that other subvolumes missed reach them, removals too.
 #[tokio::test]
-async fn xattrs_removed_while_a_subvolume_was_away_do_not_live_on_there() {
-    let Some((volume, client, dir)) = filled().await else { return };
-    let is_mds = |at: &usize| volume.bricks[*at].xattr("d", "trusted.glusterfs.dht.mds").is_some();
-    let mds = (0..2).find(is_mds).unwrap();
-    let other = 1 - mds;
-    client.setxattr(dir, "user.a", "1").await.unwrap();
-    client.setxattr(dir, "user.b", "2").await.unwrap();
-    client.connections[mds].cut();
-    assert_eq!(client.removexattr(dir, "user.a").await.unwrap_err().errno, Errno::ENOTCONN);
-    assert_eq!(client.chmod(dir, 0o700).await.unwrap_err().errno, Errno::ENOTCONN);
-    client.connections[mds].mend();
-    client.connections[other].cut();
-    client.removexattr(dir, "user.a").await.unwrap();
-    assert!(volume.bricks[other].xattr("d", "user.a").is_some());
-    client.connections[other].mend();
-    volume.client().lookup(ROOT, "d").await.unwrap();
-    for brick in &volume.bricks {
-        assert_eq!(brick.xattr("d", "user.a"), None);
-        assert_eq!(brick.xattr("d", "user.b").as_deref(), Some(&b"2"[..]));
+async fn xattrs_changed_while_a_subvolume_was_away_reach_it() {
+    for [removed, changed] in [["user.a", "user.b"], ["trusted.a", "security.NTACL"]] {
+        let Some((volume, client, dir)) = filled().await else { return };
+        let is_mds = |at: &usize| volume.bricks[*at].xattr("d", "trusted.glusterfs.dht.mds").is_some();
+        let mds = (0..2).find(is_mds).unwrap();
+        let other = 1 - mds;
+        client.setxattr(dir, removed, "1").await.unwrap();
+        client.setxattr(dir, changed, "1").await.unwrap();
+        client.connections[mds].cut();
+        assert_eq!(client.removexattr(dir, removed).await.unwrap_err().errno, Errno::ENOTCONN);
+        assert_eq!(client.chmod(dir, 0o700).await.unwrap_err().errno, Errno::ENOTCONN);
+        client.connections[mds].mend();
+        client.connections[other].cut();
+        client.removexattr(dir, removed).await.unwrap();
+        client.setxattr(dir, changed, "2").await.unwrap();
+        assert!(volume.bricks[other].xattr("d", removed).is_some());
+        client.connections[other].mend();
+        volume.client().lookup(ROOT, "d").await.unwrap();
+        for brick in &volume.bricks {
+            assert_eq!(brick.xattr("d", removed), None);
+            assert_eq!(brick.xattr("d", changed).as_deref(), Some(&b"2"[..]));
+        }
     }
 }
 

@@ -79,6 +79,21 @@ pub fn value(subvolume: &str) -> Value {
     Value::ptr([subvolume.as_bytes(), b"\0"].concat())
 }
 
+/// An access ACL in its stored form, as a link file can have it: with no rights in the three entries that are also the
+/// mode. A later chmod fills these in again. Bytes that are no ACL stay as they are.
+pub fn acl_of_link(acl: &[u8]) -> Vec<u8> {
+    const OWNER: u8 = 0x01;
+    const GROUP: u8 = 0x04;
+    const MASK: u8 = 0x10;
+    const OTHERS: u8 = 0x20;
+    let mut acl = acl.to_vec();
+    // After the version: a tag, rights and an id, of 16, 16 and 32 bits, little-endian.
+    let entries = acl.get_mut(4..).unwrap_or_default().as_chunks_mut::<8>().0;
+    let group = if entries.iter().any(|entry| entry[0] == MASK) { MASK } else { GROUP };
+    entries.iter_mut().filter(|entry| [OWNER, group, OTHERS].contains(&entry[0])).for_each(|entry| entry[2] = 0);
+    acl
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -106,6 +121,18 @@ mod tests {
         assert_eq!(copying.mode, 0o100_644);
         assert_eq!(phase(&file(0o1000)), Phase::Moved);
         assert_eq!(phase(&Iatt { mode: 0o043_777, ..Iatt::default() }), Phase::Resting);
+    }
+
+    #[test]
+    fn the_acl_of_a_link_file_keeps_only_the_rights_that_are_not_the_mode() {
+        let acl = |entries: &[(u8, u8)]| -> Vec<u8> {
+            let entries = entries.iter().flat_map(|(tag, rights)| [*tag, 0, *rights, 0, 9, 0, 0, 0]);
+            [2, 0, 0, 0].into_iter().chain(entries).collect()
+        };
+        let named = acl(&[(1, 6), (2, 6), (4, 4), (0x10, 6), (0x20, 4)]);
+        assert_eq!(acl_of_link(&named), acl(&[(1, 0), (2, 6), (4, 4), (0x10, 0), (0x20, 0)]));
+        assert_eq!(acl_of_link(&acl(&[(1, 6), (4, 4), (0x20, 4)])), acl(&[(1, 0), (4, 0), (0x20, 0)]));
+        assert_eq!(acl_of_link(b"no"), b"no");
     }
 
     #[test]

@@ -1,8 +1,6 @@
 //! The end of a move: the complete copy becomes the file, and the source goes.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
+use mortar_distribute::XATTR_MODE;
 use mortar_logic::distribute::linkto;
 use mortar_types::fop::{Fsync, Setattr, setattr_valid};
 use mortar_types::{Dict, Fd, Iatt, Value, keys};
@@ -10,7 +8,8 @@ use tokio::time::Instant;
 
 use super::{Failed, Move, lock_error};
 use crate::lock::{Step, handover};
-use crate::look::{FileState, follows_flip};
+use crate::look::FileState;
+use crate::own_requests::late_xattrs;
 use crate::{Error, File, Moved, Mover, Subvolume};
 
 impl Move<'_> {
@@ -22,7 +21,7 @@ impl Move<'_> {
         // Whoever gets a lock from now on finds the file at the target. A brick that went away has dropped this one.
         let _ = mover.must(source, handover(gfid, Step::Unlock)).await;
         flipped?;
-        self.finish(&look, &BTreeMap::new()).await.map_err(Failed::After)?;
+        self.finish(&look).await.map_err(Failed::After)?;
         Ok(Moved::Moved(look.stat.size))
     }
 
@@ -59,14 +58,19 @@ impl Move<'_> {
         self.mover.must(self.target(), request).await.map(drop)
     }
 
-    /// Everything after the flip; can be repeated. `there`: the xattrs that the target has.
-    pub(super) async fn finish(&mut self, look: &FileState, there: &BTreeMap<String, Bytes>) -> Result<(), Error> {
-        let mut late = Dict::new();
-        for (key, value) in look.xattrs.iter().filter(|(key, _)| follows_flip(key) && !there.contains_key(*key)) {
-            late.set(key.clone(), Value::Ptr(value.clone()));
-        }
+    /// Sets the xattrs that the target lacks after its flip. Clients change them at both ends from now on.
+    async fn complete_xattrs(&self) -> Result<(), Error> {
+        let look = |at| self.mover.look_at_inode(self.file().gfid, at);
+        // In this order: an xattr that a client removes leaves the source first.
+        let Some(there) = look(self.target()).await? else { return Ok(()) };
+        let Some(here) = look(self.source()).await? else { return Ok(()) };
+        self.set_xattrs(self.target(), late_xattrs(&here.xattrs, &there.xattrs)).await
+    }
+
+    /// Everything after the flip; can be repeated.
+    pub(super) async fn finish(&mut self, look: &FileState) -> Result<(), Error> {
         let come = Instant::now();
-        self.set_xattrs(self.target(), late).await?;
+        self.complete_xattrs().await?;
         // In this order: while the source's name is there, a later run finds what is left to clean.
         tokio::try_join!(self.sync(), self.remove_xattr(self.target(), keys::XATTR_DHT_LINKTO))?;
         tokio::time::sleep_until(come + self.migration.overlap).await;
@@ -116,15 +120,15 @@ impl Move<'_> {
     /// again.
     async fn leave(&self, look: &FileState) -> Result<(), Error> {
         let stat = Iatt { mode: linkto::MODE, ..Iatt::default() };
-        let request = Setattr { gfid: self.file().gfid, stat, valid: setattr_valid::MODE, xdata: None };
-        let last = look.with_stat(self.mover.must(self.source(), request).await?.pre);
-        let facts = |look: &FileState| (look.mode(), look.stat.uid, look.stat.gid, look.stat.atime, look.stat.mtime);
-        if last.is_link() || facts(&last) == facts(look) {
+        let xdata = Some(Dict::new().with(XATTR_MODE, Value::Uint(4)));
+        let request = Setattr { gfid: self.file().gfid, stat, valid: setattr_valid::MODE, xdata };
+        let last = look.before(&self.mover.must(self.source(), request).await?);
+        if last.is_link() {
             return Ok(());
         }
         if last.mode() != look.mode() {
             cov_mark::hit!(new_mode_follows_a_moved_file);
         }
-        self.flip_to(&Iatt { mode: last.mode(), ..last.stat }).await
+        self.mover.catch_up(self.target(), look, &last).await
     }
 }

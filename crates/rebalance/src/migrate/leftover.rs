@@ -1,11 +1,12 @@
 //! The leftovers of an interrupted move: continued, removed, or reverted.
 
+use mortar_distribute::XATTR_MODE;
 use mortar_logic::distribute::linkto::{self, Phase};
 use mortar_types::fop::Truncate;
 use mortar_types::{Errno, SubvolId, keys};
 
 use super::{Move, Moved, lock_error};
-use crate::look::{FileState, XATTR_MODE};
+use crate::look::FileState;
 use crate::own_requests::{internal, only_if_link};
 use crate::{Error, Subvolume, by_name, is_absent, links, unlink};
 
@@ -74,7 +75,7 @@ impl Move<'_> {
                 links::link(self.mover, name, self.target(), internal()).await?;
             }
         }
-        self.finish(look, &copy.xattrs).await?;
+        self.finish(look).await?;
         Ok(Moved::Moved(copy.stat.size))
     }
 

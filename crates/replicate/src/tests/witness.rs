@@ -133,6 +133,22 @@ async fn a_fenced_brick_does_not_answer_a_lookup_that_has_lost_the_other_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_client_that_loses_all_bricks_has_none_fenced() {
+    cov_mark::check!(last_answer_fences_nobody);
+    let volume = Volume::new(2);
+    volume.client().file("f").await;
+    let (client, witness) = (volume.client(), Arc::new(Agreeing::default()));
+    client.layer.set_witness(Arc::clone(&witness) as Arc<dyn Witness>);
+    volume.bricks[1].set_delay(|| Duration::from_millis(10));
+    let outage = async {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        volume.bricks.iter().for_each(|brick| brick.set_up(false));
+    };
+    let (found, ()) = tokio::join!(client.lookup(Gfid::ROOT, "f"), outage);
+    assert_eq!((found.unwrap_err().errno, &*witness.0.lock()), (Errno::ENOTCONN, &vec![]));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lead_that_may_fence_nothing_reports_no_loss_while_one_copy_has_the_change() {
     struct Abstaining;
     #[async_trait]

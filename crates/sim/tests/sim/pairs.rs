@@ -276,12 +276,6 @@ fn a_lead_that_loses_a_brick_leaves_no_file_open() {
 }
 
 #[test]
-fn a_mount_that_loses_all_bricks_has_none_fenced() {
-    cov_mark::check!(last_answer_fences_nobody);
-    check([175_593]);
-}
-
-#[test]
 fn a_link_does_not_take_a_file_for_removed_while_its_contents_are_away() {
     cov_mark::check!(only_the_arbiter_knows_a_linked_file);
     check([188_264]);

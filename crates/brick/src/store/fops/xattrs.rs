@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
+use mortar_logic::distribute::linkto;
 use mortar_sys::xattr::{self, SetMode};
 use mortar_sys::{Loc, Result};
 use mortar_types::fop::{AckReply, DictReply, Fgetxattr, Fremovexattr, Fsetxattr, Getxattr, Removexattr, Setxattr};
@@ -15,6 +16,7 @@ use mortar_types::{Context, Dict, Errno, Iatt, Mdata, Outcome, Pid, Value, key};
 
 use crate::store::fops::former_contents::OldFiles;
 use crate::store::fops::new_entry::stored_value;
+use crate::store::fops::remove::is_linkto;
 use crate::store::fops::virtual_xattrs::VirtualXattrs;
 use crate::store::fops::xattr_room;
 use crate::store::upkeep::space::Room;
@@ -81,14 +83,17 @@ impl Xattrs<'_> {
         }
         let pre = self.tree.attributes().iatt(inode, loc)?;
         self.drop_other_xattrs(ctx, inode, loc, dict, xdata)?;
+        let serial = inode.serialise();
         for (key, value) in dict.iter().filter(|(key, _)| is_taken(key)) {
             self.set_one(inode, loc, key, value, mode)?;
         }
+        drop(serial);
         self.tree.attributes().touch_self(ctx, inode, loc);
         Ok(AckReply { xdata: Some(with_iatts(&pre, &self.tree.attributes().iatt(inode, loc)?)) })
     }
 
-    /// Sets one key of a dict: an xattr, or what has a meaning of its own.
+    /// Sets one key of a dict: an xattr, or what has a meaning of its own. The caller holds the inode's lock, so that no
+    /// chmod comes between the steps of an ACL.
     pub(crate) fn set_one(&self, inode: &Inode, loc: Loc<'_>, key: &str, value: &Value, mode: SetMode) -> Result<()> {
         match (kept_name(key), value) {
             (SET_CTIME_MDATA | XATTR_MDATA, Value::Mdata(times)) => self.merge_mdata(inode, loc, times),
@@ -97,10 +102,11 @@ impl Xattrs<'_> {
                 self.merge_mdata(inode, loc, &times)
             }
             (SET_CTIME_MDATA, _) => Err(Errno::EINVAL),
-            (acl_text::ACCESS_KEY, value) => set_acl_text(loc, XATTR_ACL_ACCESS, value),
+            (acl_text::ACCESS_KEY, value) => set_access_acl(loc, &acl_of_text(value)?),
+            (XATTR_ACL_ACCESS, value) => set_access_acl(loc, &stored_value_of_set(value).ok_or(Errno::EINVAL)?),
             (acl_text::DEFAULT_KEY, value) => {
                 inode.memory().default_acl = Cached::Unknown;
-                set_acl_text(loc, XATTR_ACL_DEFAULT, value)
+                xattr::set(loc, XATTR_ACL_DEFAULT.as_bytes(), &acl_of_text(value)?, SetMode::Any)
             }
             // A command to the statistics translator, which Mortar replaces by other reports. It is accepted and not
             // stored.
@@ -243,7 +249,7 @@ fn list_all(ctx: &Context, loc: Loc<'_>) -> Outcome<DictReply> {
     let (mut dict, mut len) = (Dict::new(), 0);
     for name in xattr::list(loc)?.iter() {
         let key = &*key::of_bytes(name);
-        let is_of_host = key == SELINUX && labels_files();
+        let is_of_host = key == SELINUX && labels_files() || is_acl_of_xfs(name);
         if !is_visible(ctx, key) || is_of_host || key == XATTR_GFID || key == XATTR_VOLUME_ID {
             continue;
         }
@@ -285,6 +291,12 @@ fn labels_files() -> bool {
     *LABELS
 }
 
+/// XFS lists each ACL a second time, in its own format. On another file system a copy of that would be an ordinary
+/// xattr, and its removal on XFS removes the ACL.
+pub(super) fn is_acl_of_xfs(name: &[u8]) -> bool {
+    matches!(name, b"trusted.SGI_ACL_FILE" | b"trusted.SGI_ACL_DEFAULT")
+}
+
 /// Keys that only the brick itself writes, or whose value it keeps in memory.
 pub(crate) fn is_brick_key(key: &str) -> bool {
     is_own_key(key) || key == XATTR_MDATA || key.starts_with(XATTR_GFID2PATH_PREFIX)
@@ -308,9 +320,14 @@ fn stored_value_of_set(value: &Value) -> Option<Vec<u8>> {
     }
 }
 
-fn set_acl_text(loc: Loc<'_>, name: &str, value: &Value) -> Result<()> {
-    let raw = value.as_str().and_then(acl_text::from_text).ok_or(Errno::EINVAL)?;
-    xattr::set(loc, name.as_bytes(), &raw, SetMode::Any)
+fn acl_of_text(value: &Value) -> Result<Vec<u8>> {
+    value.as_str().and_then(acl_text::from_text).ok_or(Errno::EINVAL)
+}
+
+/// An access ACL also sets the mode. A link file keeps its own, or clients would take it for the file.
+fn set_access_acl(loc: Loc<'_>, acl: &[u8]) -> Result<()> {
+    let of_link = is_linkto(&loc.stat()?, loc)?.then(|| linkto::acl_of_link(acl));
+    xattr_room::set(loc, XATTR_ACL_ACCESS.as_bytes(), of_link.as_deref().unwrap_or(acl), SetMode::Any)
 }
 
 fn with_iatts(pre: &Iatt, post: &Iatt) -> Dict {

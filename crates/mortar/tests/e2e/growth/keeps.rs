@@ -81,7 +81,7 @@ fn times_stay() -> Result<()> {
     };
     cluster::mount_at(&lab, "kolab", SPOOL)?;
     kolab.ok(&format!("cd {SPOOL} && mkdir $(seq 12)"))?;
-    let (before, added) = (times()?, "gfs1:/srv/gfs/new gfs2:/srv/gfs/new");
+    let (before, added) = (times()?, "gfs1:/srv/gfs/new gfs1:/srv/gfs/second");
     volume(&format!("add-brick imap0 {added} force"))?;
     volume("rebalance imap0 start")?;
     let has_ended = || volume("rebalance imap0 status").is_ok_and(|said| said.matches("completed").count() == 2);
@@ -89,7 +89,7 @@ fn times_stay() -> Result<()> {
     let grown = times()?;
     ensure!(grown == before, "before:\n{before}grown:\n{grown}");
 
-    // Each change moves the time on one replica set only.
+    // Each change moves the time on one replica set only. gfs2 has no part in the removal.
     kolab.ok(&format!("cd {SPOOL} && for dir in *; do : > $dir/$dir && rm $dir/$dir; done"))?;
     let before = times()?;
     let remove = |step| volume(&format!("remove-brick imap0 {added} {step}"));
