@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 /// How long a brick is awaited whose host says that it does not run: its daemon starts a crashed one again. Also the time
 /// that the layers above need to use a brick that is back.
-const RESTARTS_WITHIN: Duration = Duration::from_secs(3);
+pub(super) const RESTARTS_WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Absence {

@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use self::reconnect::keep_connected;
 use self::shared::Shared;
+use crate::absence::RESTARTS_WITHIN;
 use crate::connect::ConnectError;
 use crate::options::Options;
 use crate::sole;
@@ -95,6 +96,11 @@ impl BrickClient {
         let is_absent =
             || self.shared.absence.lock().is_some_and(|absence| absence.is_awaited(patience, Instant::now()));
         waited < patience && (is_ending || is_absent())
+    }
+
+    /// Whether the brick has never been up, or only so briefly that the layers above may not use it yet.
+    pub fn is_new(&self) -> bool {
+        self.shared.first_up.get().is_none_or(|at| at.elapsed() < RESTARTS_WITHIN)
     }
 
     /// Takes new options. The ping timeout applies immediately, and the others from the next connection on. If the

@@ -1,7 +1,7 @@
 //! What the callers of a brick and the task that connects to it share.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -25,6 +25,8 @@ pub(super) struct Shared {
     /// The connection in use. Set after SETVOLUME and the reopening of files, and cleared when it ends.
     pub(super) link: ArcSwapOption<Link>,
     pub(super) fds: Mutex<Fds>,
+    /// When the brick was first up.
+    pub(super) first_up: OnceLock<Instant>,
     /// `None` until a connection has ended.
     pub(super) absence: Mutex<Option<Absence>>,
     /// The brick's process on the last connection.
@@ -51,6 +53,7 @@ impl Shared {
             options: ArcSwap::from_pointee(options),
             link: ArcSwapOption::empty(),
             fds: Mutex::new(Fds::default()),
+            first_up: OnceLock::new(),
             absence: Mutex::default(),
             process: Mutex::default(),
             unsynced: Mutex::default(),

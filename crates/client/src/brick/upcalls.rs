@@ -107,6 +107,7 @@ impl Shared {
 
     pub(super) fn tell_up(&self, sink: Option<&dyn UpcallSink>) {
         if self.state.send_replace(ConnectionState::Up) != ConnectionState::Up {
+            self.first_up.get_or_init(Instant::now);
             tracing::info!(brick = %self.name, "brick is up");
             if let Some(sink) = sink {
                 sink.upcall(Upcall::Up);

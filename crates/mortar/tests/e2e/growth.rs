@@ -3,6 +3,7 @@
 pub(crate) mod job;
 mod keeps;
 mod kills;
+mod late_bricks;
 mod no_daemon;
 mod old_client;
 mod open_files;

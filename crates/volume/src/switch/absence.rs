@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use mortar_client::BrickClient;
 use mortar_client::getspec::Contact;
 use mortar_distribute::OTHERS_FOLLOW_WITHIN;
 use mortar_logic::distribute::linkto;
@@ -92,6 +93,11 @@ impl Switch {
             return Box::pin(self.ask_bricks()).await;
         }
         Ok(())
+    }
+
+    /// Whether the brick may belong to a new subvolume and be starting. The graph does not wait long for these.
+    pub fn awaits_new(&self, brick: &BrickClient) -> bool {
+        brick.is_new() && self.core.absences.grown_at.lock().is_some_and(|at| at.elapsed() < brick.patience())
     }
 
     /// Whether the volume has bricks that this mount does not know, and no server gives it the volfile with them.
