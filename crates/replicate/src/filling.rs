@@ -30,27 +30,28 @@ impl Filling {
         children.is_quorum(having) && (!matches!(request, Request::Lk(_)) || children.up().minus(having).is_empty())
     }
 
-    /// A whole child, if the request needs others that are being filled.
-    fn model(&self, request: &Request) -> Option<SubvolId> {
+    /// The whole children, if the request needs others that are being filled.
+    fn too_few(&self, request: &Request) -> Option<ChildSet> {
         let children = &self.copies.children;
-        if !children.quorum.is_configured() {
+        if !children.quorum.is_configured() && !matches!(request, Request::Lk(_)) {
             return None;
         }
         let up = children.up();
         let whole = up.minus(self.copies.changelogs.fences.filling());
-        whole.first().filter(|_| children.is_quorum(up) && !self.are_enough(whole, request))
+        (children.is_quorum(up) && !self.are_enough(whole, request)).then_some(whole)
     }
 
     /// Gives enough children the inodes that a change, an open or a POSIX lock needs. A failure is left to that request.
     pub(crate) async fn prepare(&self, request: &mut Request) {
-        if self.model(request).is_some() && needs_inodes(request) {
+        if self.too_few(request).is_some() && needs_inodes(request) {
             Box::pin(self.spread_all(request)).await;
         }
     }
 
     async fn spread_all(&self, request: &mut Request) {
+        // A child that was filled long ago counts as new until it has been asked.
         self.copies.changelogs.fences.ask_newcomers().await;
-        let Some(model) = self.model(request) else { return };
+        let Some(model) = self.too_few(request).and_then(ChildSet::first) else { return };
         let (Copies { children, fds, .. }, mut inodes) = (&*self.copies, Vec::new());
         request.for_each_gfid(|gfid| inodes.push(*gfid));
         let open = fds.of(request).ok().flatten();

@@ -137,3 +137,62 @@ fn files_that_stay_open_and_locked_move_to_an_exchanged_disk() {
         cluster::must(open_files_outlive_both_disks());
     }
 }
+
+/// Replaces a host's brick, and leaves it to the mount to give the new one what it needs.
+fn replace_without_heal(lab: &Lab, host: &str) -> Result<()> {
+    let replace = format!("replace-brick imap0 {host}:/srv/gfs/brick {host}:/srv/gfs/new commit force");
+    lab.host("gfs1").ok(&format!("gluster volume heal imap0 disable && gluster volume {replace}")).map(drop)
+}
+
+fn a_lock_reaches_a_new_disk() -> Result<()> {
+    let lab = cluster::imap0()?;
+    let kolab = lab.host("kolab");
+    cluster::mount_spool(&lab)?;
+    let mut owner =
+        kolab.spawn(&format!("cd {SPOOL} && mkdir box && flock box/index sh -c 'touch /run/held; sleep 600'"))?;
+    ensure!(wait::until(PATIENCE, || kolab.ok("test -e /run/held").is_ok()), "the lock is not taken");
+    replace_without_heal(&lab, "gfs2")?;
+    let has_come = wait::until(PATIENCE, || lab.host("gfs2").ok("test -e /srv/gfs/new/box/index").is_ok());
+    ensure!(has_come, "the new brick lacks the locked file\n{}", cluster::logs(kolab));
+    kolab.kill_all();
+    Ok(owner.wait().map(drop)?)
+}
+
+#[test]
+fn a_locked_file_comes_to_a_new_disk_before_the_heal_without_a_quorum() {
+    if needs::met("a_locked_file_comes_to_a_new_disk_before_the_heal_without_a_quorum", &needs::LAB) {
+        cluster::must(a_lock_reaches_a_new_disk());
+    }
+}
+
+/// With quorum `auto`, every change needs the first brick. The mount has met the second one while that was being filled.
+fn both_disks_are_exchanged_in_turn() -> Result<()> {
+    let lab = cluster::imap0()?;
+    let (gfs1, gfs2, kolab) = (lab.host("gfs1"), lab.host("gfs2"), lab.host("kolab"));
+    gfs1.ok("gluster volume set imap0 cluster.quorum-type auto")?;
+    cluster::mount_spool(&lab)?;
+    // It never looks its directory up again, which would heal the name.
+    let deliver = "n=0; until test -e /run/stop; do n=$((n+1)); echo text > $n && sync $n || exit 1; sleep 0.1; done";
+    let mut writer = kolab.spawn(&format!("mkdir {SPOOL}/box && cd {SPOOL}/box && {deliver}"))?;
+    let gets_mail = |host: &Host| {
+        let count = || host.ok("ls /srv/gfs/new/box | wc -l").ok()?.trim().parse::<u64>().ok();
+        ensure!(wait::until(PATIENCE, || count() > Some(10)), "no mail arrives\n{}", cluster::logs(kolab));
+        Ok(())
+    };
+    gfs1.ok("gluster volume replace-brick imap0 gfs2:/srv/gfs/brick gfs2:/srv/gfs/new commit force")?;
+    gets_mail(gfs2)?;
+    let is_filled = || gfs2.ok("test ! -e /srv/gfs/new/.glusterfs/mortar/aside").is_ok();
+    ensure!(wait::until(HEAL_LIMIT, is_filled), "the new brick is not filled");
+    replace_without_heal(&lab, "gfs1")?;
+    gets_mail(gfs1)?;
+    kolab.ok("touch /run/stop")?;
+    ensure!(writer.wait()?.success(), "a delivery has failed\n{}", cluster::logs(kolab));
+    Ok(())
+}
+
+#[test]
+fn the_first_disk_is_exchanged_after_the_second() {
+    if needs::met("the_first_disk_is_exchanged_after_the_second", &needs::LAB) {
+        cluster::must(both_disks_are_exchanged_in_turn());
+    }
+}
