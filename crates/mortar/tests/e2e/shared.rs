@@ -64,6 +64,7 @@ fn two_hosts_in_turn_see_what_one_machine_would_show() {
         open_files::outlive_their_names(&mounts)?;
         open_files::a_rotated_log_is_read_on(&mounts)?;
         lock_files::wake_their_waiters(&mounts)?;
+        a_new_owner_may_change_the_mode(&lab)?;
         programs_share_their_files(&lab)?;
         what_is_told_of_a_growing_file_can_be_read(&lab)?;
         both_remove_a_tree(&lab)
@@ -96,6 +97,18 @@ fn the_processes_of_one_host_keep_the_rules() {
         let rules: Vec<&str> = at_once::RULES.into_iter().filter(|rule| *rule != "busy").collect();
         at_once::hold(&lab, &HOSTS[..1], "alone", &rules, || Ok(()))
     }));
+}
+
+/// chmod(1) would hide an old owner by its stat(2).
+fn a_new_owner_may_change_the_mode(lab: &Lab) -> Result<()> {
+    let [here, there] = HOSTS.map(|host| lab.host(host));
+    if here.ok("(uname -r; echo 6.2) | sort -V | tail -1")? == "6.2\n" {
+        println!("not checked: before Linux 6.2 the kernel keeps the old owner");
+        return Ok(());
+    }
+    here.ok(&format!("mkdir -p {PLACE}/owned && touch {PLACE}/owned/file && stat {PLACE}/owned/file"))?;
+    there.ok(&format!("chown 1002 {PLACE}/owned/file"))?;
+    here.ok(&format!("python3 -c 'import os; os.setuid(1002); os.chmod(\"{PLACE}/owned/file\", 0o600)'")).map(drop)
 }
 
 /// Runs each program on both hosts concurrently, and checks that none of its updates is lost.

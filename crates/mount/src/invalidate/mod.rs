@@ -31,6 +31,7 @@ use crate::nodes::{NameInDirectory, NodeId};
 /// `UP_*` of GlusterFS's `upcall-utils.h`.
 mod up {
     pub(super) const NLINK: u32 = 0x1;
+    pub(super) const OWN: u32 = 0x4;
     pub(super) const SIZE: u32 = 0x8;
     pub(super) const TIMES: u32 = 0x10;
     pub(super) const RENAME: u32 = 0x80;
@@ -265,6 +266,8 @@ impl Order {
             _ if is_unknown => Doubt::Gone,
             flags if flags & up::NLINK != 0 => Doubt::Links,
             flags if flags & (Recalled::FORGET | up::EXPLICIT_LOOKUP) != 0 => Doubt::Unwatched,
+            // The kernel judges chmod(2) by the owner that it has cached. Only a lookup refreshes that before.
+            flags if flags & up::OWN != 0 && expires => Doubt::Unwatched,
             _ => return,
         };
         for place in nodes.believed_names(node, now) {

@@ -17,7 +17,7 @@ pub(super) enum Doubt {
     Gone,
     /// The inode has got or lost a name, perhaps this one.
     Links,
-    /// Nothing is known to have changed, but a brick will no longer report changes.
+    /// The name has not changed, but a brick will no longer report changes, or the kernel needs new attributes.
     Unwatched,
 }
 
