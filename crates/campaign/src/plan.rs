@@ -91,7 +91,8 @@ impl Plan {
             let is_among = |names: &[String]| names.iter().any(|name| name == work.name);
             !is_among(&settings.without) && if settings.work.is_empty() { drawn } else { is_among(&settings.work) }
         };
-        let works = WORKS.iter().filter(|work| setup.sharded || !work.has(Trait::Sharded)).filter(is_chosen).collect();
+        let fits = |work: &&Work| (setup.sharded || !work.has(Trait::Sharded)) && (setup.acl || !work.has(Trait::Acl));
+        let works = WORKS.iter().filter(fits).filter(is_chosen).collect();
         let mut plan = Self { round, setup, blows, timing, delay, works, hosts, seed };
         if plan.starts_older() {
             // Older bricks cannot tell a host that its lock has had another owner meanwhile.
@@ -200,6 +201,7 @@ impl<'a> Schedule<'a> {
             fs: settings.fs.unwrap_or_else(|| pick(chance, &FileSystem::USUAL)),
             sharded: settings.sharded.unwrap_or_else(|| chance.random_bool(0.4)),
             glusterfs: settings.glusterfs.unwrap_or_else(|| chance.random_bool(0.25)),
+            acl: settings.acl.unwrap_or_else(|| chance.random_bool(0.5)),
         }
     }
 

@@ -50,6 +50,9 @@ pub struct Settings {
     /// Whether GlusterFS's client is one of the hosts
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub(crate) glusterfs: Option<bool>,
+    /// Whether Mortar's mounts have the option `acl`
+    #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub(crate) acl: Option<bool>,
     /// Only this pair; with one event, only the pairs that have it
     #[arg(long, value_name = "FIRST[,SECOND]", value_delimiter = ',', value_parser = event_names())]
     pub(crate) pair: Vec<String>,
@@ -118,7 +121,7 @@ impl Settings {
                 plan.round
             ),
             format!("--layout {} --fs {}", word(&setup.layout), word(&setup.fs)),
-            format!("--sharded {} --glusterfs {}", yes(setup.sharded), yes(setup.glusterfs)),
+            format!("--sharded {} --glusterfs {} --acl {}", yes(setup.sharded), yes(setup.glusterfs), yes(setup.acl)),
             format!("--pair {},{}", first.event.name, second.event.name),
         ];
         words.extend(self.timing.map(|timing| format!("--timing {}", word(&timing))));

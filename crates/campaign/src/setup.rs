@@ -84,6 +84,8 @@ pub(crate) struct Setup {
     pub(crate) layout: Layout,
     pub(crate) fs: FileSystem,
     pub(crate) sharded: bool,
+    /// Whether Mortar's mounts have the option `acl`.
+    pub(crate) acl: bool,
     /// Whether [`GLUSTERFS_CLIENT`] takes part.
     pub(crate) glusterfs: bool,
 }
@@ -99,7 +101,8 @@ impl fmt::Display for Setup {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let sharded = if self.sharded { " sharded" } else { "" };
         let glusterfs = if self.glusterfs { " glusterfs" } else { "" };
-        out.pad(&format!("{} {}{sharded}{glusterfs}", word(&self.layout), word(&self.fs)))
+        let acl = if self.acl { " acl" } else { "" };
+        out.pad(&format!("{} {}{sharded}{glusterfs}{acl}", word(&self.layout), word(&self.fs)))
     }
 }
 

@@ -104,8 +104,9 @@ impl Cluster {
 
     pub(crate) fn mount(&self, client: &str) -> Result<()> {
         let others = self.servers().skip(1).map(server_name).collect::<Vec<_>>().join(":");
+        let acl = if self.setup.acl && client != GLUSTERFS_CLIENT { "acl," } else { "" };
         let line = format!(
-            "mkdir -p {MOUNT_POINT} && mount -t glusterfs -o backup-volfile-servers={others} gfs1:/{VOLUME} {MOUNT_POINT}"
+            "mkdir -p {MOUNT_POINT} && mount -t glusterfs -o {acl}backup-volfile-servers={others} gfs1:/{VOLUME} {MOUNT_POINT}"
         );
         insist(self.settings.patience(), || self.run(self.host(client), &line)).map(drop)
     }

@@ -15,7 +15,8 @@ use crate::setup::Layout;
 const QUESTION_LIMIT: Duration = Duration::from_secs(20);
 
 /// The xattrs in which healed copies agree.
-const COMPARED_XATTRS: [&str; 2] = ["trusted.gfid", "trusted.glusterfs.shard.block-size"];
+const COMPARED_XATTRS: [&str; 4] =
+    ["trusted.gfid", "trusted.glusterfs.shard.block-size", "user.version", "system.posix_acl_access"];
 
 /// A host's path as the campaign's own process reaches it.
 pub(super) fn from_outside(host: &Host, path: &str) -> PathBuf {

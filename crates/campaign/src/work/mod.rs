@@ -10,6 +10,7 @@ pub(crate) mod regrow;
 mod replace;
 mod sqlite;
 mod thin;
+mod xattrs;
 
 use anyhow::Result;
 
@@ -32,6 +33,7 @@ pub(crate) static WORKS: &[Work] = &[
     regrow::WORK,
     log::EQUAL_LINES,
     listings::WORK,
+    xattrs::WORK,
 ];
 
 #[derive(Debug)]
@@ -60,6 +62,8 @@ pub(crate) enum Trait {
     Lingers,
     /// It runs only on sharded volumes.
     Sharded,
+    /// It runs only on mounts with the option `acl`.
+    Acl,
     /// GlusterFS's client takes part, because the work needs no promise that only Mortar's mount gives.
     Glusterfs,
 }
