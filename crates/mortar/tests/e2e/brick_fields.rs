@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use mortar_testkit::lab::Lab;
-use mortar_testkit::{needs, tree};
+use mortar_testkit::{needs, tree, wait};
 use xxhash_rust::xxh64::xxh64;
 
 use crate::cluster::{self, Systems};
@@ -281,7 +281,11 @@ fn fields_written_by(systems: Systems) -> Result<Fields> {
 }
 
 fn brick_fields(lab: &Lab, host: &str) -> Result<Fields> {
-    let brick = Brick::open(cluster::brick_path(lab, host))?;
+    let root = cluster::brick_path(lab, host);
+    // A file that a rename has replaced is held for a moment.
+    let holds_nothing = || fs::read_dir(root.join(".glusterfs/unlink")).map_or(true, |mut held| held.next().is_none());
+    ensure!(wait::until(Duration::from_secs(30), holds_nothing), "{host} keeps a removed file");
+    let brick = Brick::open(root)?;
     let mut fields = brick.names()?;
     fields.extend(brick.inside()?);
     Ok(fields)
