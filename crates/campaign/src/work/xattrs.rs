@@ -24,9 +24,9 @@ pub(super) const WORK: Work = Work {
     audit,
 };
 
-const FILES: u64 = 4;
-/// More than a mover takes in one message.
-const PAGES: usize = 64;
+const FILES: u64 = 2;
+/// Enough for a move to meet some changes.
+const PAGES: usize = 512;
 /// The owner, because only the owner may set an ACL while all users are squashed.
 const NOBODY: u32 = 65_534;
 const XATTRS: [&str; 2] = ["user.version", "system.posix_acl_access"];
@@ -79,7 +79,7 @@ fn read(file: &File, name: &str, xattr: &str) -> Result<Answer> {
 
 fn run(worker: &Worker) {
     let mut kept: BTreeMap<String, KeptOpen> = BTreeMap::new();
-    worker.repeat(0, 0.08, |version, chance| {
+    worker.repeat(0, 0.01, |version, chance| {
         let xattr = XATTRS[chance.random_range(0..XATTRS.len())];
         let name = format!("{}-{}", worker.job.host, chance.random_range(0..FILES));
         worker.ledger.record(Call::Write(format!("{name}:{xattr}"), version), || {
