@@ -129,7 +129,7 @@ impl Attributes {
         let wanted = *mode;
         *mode |= COPYING_MARKS;
         let reply = self.files.call(ctx, request).await?;
-        save_mode(&root, &source, gfid, wanted).await?;
+        let saved = save_mode(&root, &source, gfid, wanted).await;
         let Location::File(at) = self.lookups.whereabouts(ctx, gfid).await? else { return Ok(reply) };
         // The move may have ended meanwhile. Then the mode must not keep the marks.
         let has_ended =
@@ -137,6 +137,7 @@ impl Attributes {
         if has_ended {
             links::set_mode(&root, &at, gfid, wanted).await?;
         } else {
+            saved?;
             let stat = Iatt { mode: wanted, ..Iatt::default() };
             self.moves.set_at_copy(&root, &at, Setattr { gfid, stat, valid: setattr_valid::MODE, xdata: None }).await?;
         }

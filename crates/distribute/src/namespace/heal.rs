@@ -150,7 +150,8 @@ pub(crate) async fn copy_attributes(root: &Context, set: &Subvols, stat: &Iatt, 
     set.broadcast(root, to, &Setattr { gfid: stat.gfid, stat: *stat, valid, xdata: internal_xdata() }).await;
 }
 
-/// Copies the xattrs of applications from the mds to the other subvolumes, and clears the mark on the mds. Returns whether it worked.
+/// Copies the xattrs of applications from the mds to the other subvolumes, and clears the mark on the mds. Returns
+/// whether it worked.
 async fn settle_xattrs(root: &Context, set: &Subvols, gfid: Gfid, mds: SubvolId) -> bool {
     if !copy_xattrs(root, set, gfid, mds, |id| id != mds).await
         || remove_other_xattrs(root, set, gfid, mds).await.is_err()
