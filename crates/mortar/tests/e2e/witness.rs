@@ -71,6 +71,24 @@ fn lose_both_in_turn(lab: &Lab) -> Result<()> {
 }
 
 #[test]
+fn a_reset_of_all_options_keeps_a_fence() {
+    if needs::met("a_reset_of_all_options_keeps_a_fence", &needs::LAB) {
+        cluster::must(mounted().and_then(|lab| reset_while_fenced(&lab)));
+    }
+}
+
+fn reset_while_fenced(lab: &Lab) -> Result<()> {
+    let gfs1 = lab.host("gfs1");
+    gfs1.ok("gluster volume set imap0 network.ping-timeout 7")?;
+    lab.host("gfs2").kill_all();
+    lab.host("kolab").ok(&format!("echo mail | dd of={SPOOL}/0. conv=fsync"))?;
+    gfs1.ok("gluster volume reset imap0 2>&1 | grep 'witness stays.* gfs2:/srv/gfs/brick'")?;
+    let info = gfs1.ok("gluster volume info imap0")?;
+    ensure!(info.contains("quorum-type: witness") && !info.contains("ping-timeout"), "{info}");
+    gfs1.ok("gluster volume set imap0 cluster.quorum-type none 2>&1 | grep 'missing on gfs2:/srv/gfs/brick'").map(drop)
+}
+
+#[test]
 fn healers_that_take_turns_lift_a_fence() {
     if needs::met("healers_that_take_turns_lift_a_fence", &needs::LAB) {
         cluster::must(mounted().and_then(|lab| heal_in_turns(&lab)));

@@ -188,7 +188,7 @@ impl Departure<'_> {
     }
 }
 
-fn named(brick: &Brick) -> String {
+pub(super) fn named(brick: &Brick) -> String {
     format!("{}:{}", brick.host, brick.path)
 }
 

@@ -11,6 +11,7 @@ use mortar_logic::pool::{Applied, Brick, Command, PoolConfig, Volume, VolumeStat
 use mortar_logic::pool::{fence, groups, options, served};
 use mortar_logic::values::is_on;
 
+use super::departure::named;
 use super::hooks;
 use super::routing::route;
 use super::volume::changed;
@@ -57,12 +58,14 @@ async fn set(node: &Node, request: api::Set) -> Result<api::Changed, Error> {
     if ends_sharding(&view.state, &command, &volume) {
         return Err(sharding_stays(&volume));
     }
+    let behind = unfenced_by(&view.state, &command, &volume);
     let setting = node.write(command);
     let mut answer = changed(hooks::around(node, Operation::Set, &volume, &judged.taken, setting).await?);
     if let Some(group) = group {
         answer.warnings.extend(judged.refused.iter().map(|why| format!("Left out of group {group}: {why}")));
     }
     answer.warnings.extend(judged.notes);
+    answer.warnings.extend(behind.map(|bricks| may_serve_alone(&bricks, &volume)));
     // Also if the witness was set before: that command may have failed between its entries of the log.
     if judged.taken.iter().any(|(_, value)| value == fence::WITNESS) {
         answer.warnings.extend(fence_those_behind(node, &volume).await);
@@ -85,7 +88,7 @@ pub(super) async fn fence_those_behind(node: &Node, name: &str) -> Vec<String> {
             },
             _ => "each may lack changes of the other".to_owned(),
         };
-        let bricks: Vec<String> = pair.iter().map(|brick| format!("{}:{}", brick.host, brick.path)).collect();
+        let bricks: Vec<String> = pair.iter().map(named).collect();
         warnings.push(format!(
             "The witness cannot protect {} yet ({why}). Keep both up until 'volume heal {name} info' lists nothing.",
             bricks.join(" and ")
@@ -158,8 +161,14 @@ async fn reset(node: &Node, request: api::Reset) -> Result<api::Changed, Error> 
     if cuts_files && !is_insisted && !keeps_sharding {
         return Err(sharding_stays(&name));
     }
-    let commands =
-        if keeps_sharding { all_but_sharding(&node.view().state, command, &name, force) } else { vec![command] };
+    let behind = unfenced_by(&node.view().state, &command, &name);
+    let keeps_witness = behind.is_some() && is_of_all;
+    let is_kept = |key: &str| (keeps_sharding && key.starts_with(SHARD)) || (keeps_witness && key == fence::OPTION);
+    let commands = if keeps_sharding || keeps_witness {
+        all_but(is_kept, &node.view().state, command, &name, force)
+    } else {
+        vec![command]
+    };
     let resetting = async {
         let volume = node.view().state.volumes.get(&name).map(|volume| (name.clone(), volume.id));
         let mut applied = Applied { volume, ..Applied::default() };
@@ -177,6 +186,13 @@ async fn reset(node: &Node, request: api::Reset) -> Result<api::Changed, Error> 
             "The two replicas have no witness now and may end in split-brain. To have one again: {again}"
         ));
     }
+    answer.warnings.extend(behind.map(|bricks| {
+        if keeps_witness {
+            format!("The witness stays, because changes are missing on {bricks}. Repeat the command after the heal.")
+        } else {
+            may_serve_alone(&bricks, &name)
+        }
+    }));
     if keeps_sharding {
         answer.warnings.push(sharding_stays(&name).message);
     } else if cuts_files {
@@ -185,6 +201,24 @@ async fn reset(node: &Node, request: api::Reset) -> Result<api::Changed, Error> 
         ));
     }
     Ok(answer)
+}
+
+/// The fenced bricks, in words, if there are any and the command ends the witness. Only the witness knows that they are
+/// behind while their partners are away.
+fn unfenced_by(state: &PoolConfig, command: &Command, name: &str) -> Option<String> {
+    let volume = state.volumes.get(name)?;
+    let is_fenced = |brick: &&Brick| fence::fenced(state, volume).any(|fenced| fenced == brick.brick_id);
+    let bricks: Vec<String> = volume.bricks.iter().filter(is_fenced).map(named).collect();
+    let mut after = state.clone();
+    apply(&mut after, command.clone()).ok()?;
+    (!bricks.is_empty() && !fence::is_used(after.volumes.get(name)?)).then(|| bricks.join(" and "))
+}
+
+fn may_serve_alone(bricks: &str, name: &str) -> String {
+    format!(
+        "Changes are missing on {bricks}, which may now serve old files alone. Keep all bricks up, and replace none, \
+         until 'volume heal {name} info' lists nothing."
+    )
 }
 
 /// Whether the command turns sharding off on a volume that may have sharded files. Whether it has any is not known
@@ -200,16 +234,15 @@ fn ends_sharding(state: &PoolConfig, command: &Command, name: &str) -> bool {
     }
 }
 
-/// One command for each option that the reset of all options would change, except those of sharding. The command for
+/// One command for each option that the reset of all options would change, except those that are kept. The command for
 /// all cannot spare them: every version of Mortar must apply it in the same way.
-fn all_but_sharding(state: &PoolConfig, all: Command, name: &str, force: bool) -> Vec<Command> {
+fn all_but(is_kept: impl Fn(&str) -> bool, state: &PoolConfig, all: Command, name: &str, force: bool) -> Vec<Command> {
     let mut after = state.clone();
     if apply(&mut after, all).is_err() {
         return Vec::new();
     }
     let (Some(before), Some(after)) = (state.volumes.get(name), after.volumes.get(name)) else { return Vec::new() };
-    let changed =
-        before.options.iter().filter(|option| !option.0.starts_with(SHARD) && !after.options.contains(option));
+    let changed = before.options.iter().filter(|option| !is_kept(&option.0) && !after.options.contains(option));
     changed.map(|(key, _)| Command::ResetOptions { volume: name.to_owned(), key: Some(key.clone()), force }).collect()
 }
 
