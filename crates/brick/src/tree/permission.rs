@@ -113,9 +113,12 @@ impl<'a> Acl<'a> {
         })
     }
 
-    /// The access check algorithm of acl(5).
+    /// The access check algorithm of acl(5). Linux departs from it: with an empty mask, the mode alone decides.
     fn grants(&self, ctx: &Context, stat: &Stat, want: u32) -> bool {
         let mask = self.entries().find(|(tag, ..)| *tag == MASK).map_or(7, |(_, bits, _)| bits);
+        if mask == 0 {
+            return mode_grants(ctx, stat, want);
+        }
         let mut group_matched = false;
         let mut group_granted = false;
         let mut other = 0;
@@ -165,10 +168,22 @@ mod tests {
         assert!(mode_grants(&caller(12, 99, &[]), &stat, 7));
     }
 
+    fn entry(tag: u16, bits: u16, id: u32) -> Vec<u8> {
+        [&tag.to_le_bytes()[..], &bits.to_le_bytes(), &id.to_le_bytes()].concat()
+    }
+
+    #[test]
+    fn with_an_empty_mask_a_named_user_counts_among_the_others() {
+        let entries = [entry(USER, 7, 30), entry(MASK, 0, u32::MAX), entry(OTHER, 5, u32::MAX)].concat();
+        let mut stat = stat_of(10, 20);
+        stat.st_mode = 0o040_705;
+        assert!(Acl(&entries).grants(&caller(30, 1, &[]), &stat, READ));
+        assert!(!Acl(&entries).grants(&caller(30, 1, &[]), &stat, WRITE));
+        assert!(!Acl(&entries).grants(&caller(30, 20, &[]), &stat, READ), "the file's group has no bits");
+    }
+
     #[test]
     fn an_acl_names_users_and_groups_within_its_mask() {
-        let entry =
-            |tag: u16, bits: u16, id: u32| [&tag.to_le_bytes()[..], &bits.to_le_bytes(), &id.to_le_bytes()].concat();
         let bytes = [
             vec![2, 0, 0, 0],
             entry(USER_OBJ, 7, u32::MAX),
