@@ -82,7 +82,11 @@ impl CopyStates {
     }
 
     pub fn attributes(&self) -> SubvolMap<Option<Attributes>> {
-        self.answers.map(|_, answer| answer.as_ref().ok().map(CopyState::attributes))
+        let writes = self.matrix(Slot::Data);
+        self.answers.map(|child, answer| {
+            let has_stale_contents = writes.accusers(child) > 0;
+            answer.as_ref().ok().map(|look| Attributes { has_stale_contents, ..look.attributes() })
+        })
     }
 
     /// Any child's answer.

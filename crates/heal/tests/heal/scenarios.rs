@@ -193,18 +193,48 @@ async fn setuid_survives() {
     .await;
 }
 
+const NET_RAW: [u8; 20] = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+
 /// The kernel drops `security.capability` with every change of owner, and a heal sets the owner.
 #[tokio::test]
 async fn a_capability_that_both_have_survives() {
-    let net_raw = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     check(
         async |f| {
             f.create("ping", b"x").await?;
-            f.setxattr("ping", "security.capability", &net_raw).await
+            f.setxattr("ping", "security.capability", &NET_RAW).await
         },
         async |f| f.chmod("ping", 0o100_755).await,
     )
     .await;
+}
+
+/// The stale copy is the first one, which wins among equals.
+#[tokio::test]
+async fn capabilities_follow_the_copy_with_the_good_contents() {
+    const KEY: &str = "security.capability";
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    let files = Files(&cluster.client.top);
+    for name in ["written", "capable"] {
+        files.create(name, b"x").await.unwrap();
+    }
+    files.setxattr("written", KEY, &NET_RAW).await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.down(0);
+    for name in ["written", "capable"] {
+        files.write_at(name, 0, b"yy").await.unwrap();
+    }
+    cluster.client.replicate.quiesce().await;
+    // What is left if it is set on both copies, and a heal then writes to the stale one.
+    let good = cluster.bricks[1].root.join("capable");
+    rustix::fs::setxattr(good, KEY, &NET_RAW, rustix::fs::XattrFlags::empty()).unwrap();
+    cluster.up(0);
+    heal(&cluster).await;
+    assert_healed(&cluster);
+    let on_first = |name| xattr(&cluster.bricks[0].root.join(name), KEY);
+    assert_eq!((on_first("written"), on_first("capable")), (None, Some(NET_RAW.to_vec())));
 }
 
 #[tokio::test]

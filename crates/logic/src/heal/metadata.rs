@@ -19,6 +19,8 @@ pub struct Attributes {
     pub ctime: Timespec,
     /// Those for which [`is_healed_xattr`] holds, sorted by name.
     pub xattrs: Vec<(String, Bytes)>,
+    /// Another copy accuses this one of having missed a write.
+    pub has_stale_contents: bool,
 }
 
 impl Attributes {
@@ -36,6 +38,7 @@ impl Attributes {
             mtime: stat.mtime,
             ctime: stat.ctime,
             xattrs,
+            has_stale_contents: false,
         }
     }
 
@@ -114,9 +117,11 @@ pub fn decide(
     let advanced = linkto::most_advanced(sources, |child| copies[child].as_ref().map(|copy| copy.mode));
     // A client that has read a size which reached one copy only has not stored it again after its own writes.
     let longest = advanced.with_max(|child| copies[child].as_ref().and_then(Attributes::sharded_size));
-    let Some(source) = witnesses.and(longest).first().or_else(|| longest.first()) else {
-        return MetadataDecision::SplitBrain;
-    };
+    let fit = longest.with_max(|child| witnesses.contains(child));
+    // Every write removes a file's capabilities without a mark. So a copy that has missed a write has too many, and one
+    // that a heal is writing to has too few.
+    let current = fit.with_max(|child| copies[child].as_ref().is_some_and(|copy| !copy.has_stale_contents));
+    let Some(source) = current.first() else { return MetadataDecision::SplitBrain };
     let is_like_source = |child: SubvolId| match (&copies[child], &copies[source]) {
         (Some(copy), Some(model)) => copy.is_like(model),
         _ => false,
