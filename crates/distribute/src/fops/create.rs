@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use mortar_logic::distribute::layout::LayoutSlot;
 use mortar_logic::distribute::{linkto, merge, space};
 use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Lookup, LookupReply, Open};
 use mortar_types::{Context, DoneAlong, Errno, Failure, Gfid, Iatt, Outcome, Reply, Request, SubvolId};
@@ -369,7 +370,8 @@ impl NewFiles {
 
 async fn roomiest(dir: &Dir, hashed: SubvolId) -> SubvolId {
     let set = &dir.set;
-    let candidate = |id: SubvolId| set.takes_files(id);
+    // A subvolume may have been too new to get the directory a moment ago.
+    let candidate = |id: SubvolId| set.takes_files(id) && dir.layout.slots()[id] != LayoutSlot::Missing;
     let usages = set.each(candidate, |_, subvol| async move { subvol.usage().await }).await;
     space::choose(hashed, &usages.map(|_, usage| usage.flatten()), &set.options.limits)
 }

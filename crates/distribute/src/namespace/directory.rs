@@ -53,6 +53,22 @@ async fn place_on(root: &Context, subvol: &Arc<Subvol>, gfid: Gfid) -> Option<(G
     path::steps(root, &*subvol.fops, gfid, &path).await.ok()??.pop()
 }
 
+/// The parent and name under which missing copies of a directory are made: `known`, or else those on a subvolume. After a
+/// change of the graph, a client has only the gfid of a directory that its kernel still knows.
+pub(crate) async fn place_for_heal(
+    ctx: &Context,
+    set: &Subvols,
+    view: &View,
+    known: Option<(Gfid, Bytes)>,
+) -> Option<(Gfid, Bytes)> {
+    let found = view.layout.anomalies();
+    if known.is_some() || found.missing == 0 || !found.is_certain() {
+        return known;
+    }
+    let (at, _) = view.has().next()?;
+    Box::pin(place_on(&internal(ctx), set.get(at), view.gfid)).await
+}
+
 /// What is healed when a directory is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Heals {
@@ -110,6 +126,7 @@ impl Directories {
             return Err(error);
         }
         let Some(view) = View::new(replies, None) else { return Err(Errno::ESTALE.into()) };
+        let place = place_for_heal(ctx, &set, &view, place).await;
         let view = match heals {
             Heals::Nothing => view,
             _ => self.heal(ctx, &set, place.as_ref(), view, heals).await?,

@@ -11,7 +11,7 @@ use mortar_types::fop::{Lookup, LookupReply};
 use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, SubvolId, Value, keys};
 use tokio::time::Instant;
 
-use crate::namespace::directory::{Directories, Heals};
+use crate::namespace::directory::{Directories, Heals, place_for_heal};
 use crate::namespace::view::View;
 use crate::namespace::{interrupted, rivals};
 use crate::state::members::Members;
@@ -346,6 +346,7 @@ impl Lookups {
         replies: Replies<LookupReply>,
     ) -> Outcome<Entry> {
         let Some(view) = View::new(replies, home) else { return Err(Errno::ESTALE.into()) };
+        let place = place_for_heal(ctx, &set, &view, place).await;
         let view = self.directories.heal(ctx, &set, place.as_ref(), view, Heals::WithParents).await?;
         let reply = view.answer()?;
         self.directories.remember(set, generation, begun, place, &view);

@@ -65,6 +65,23 @@ async fn a_second_subvolume_is_taken_in_while_files_and_listings_are_open() {
     assert_eq!(client.list(dir).await.len(), 61);
 }
 
+#[tokio::test]
+async fn a_working_directory_is_made_on_a_new_subvolume_without_a_lookup_of_its_name() {
+    if !can_run() {
+        return;
+    }
+    let mut volume = Volume::new(2);
+    let first = volume.client();
+    let dir = first.mkdir(first.mkdir(ROOT, "above").await.unwrap(), "d").await.unwrap();
+    volume.bricks.push(Brick::new(2));
+    let decommissioned = ["v-client-0".to_owned(), "v-client-1".to_owned()].into();
+    // As after a change of the graph, this client knows the directory by its gfid alone.
+    let client = volume.client_with(Options { decommissioned, ..Options::default() });
+    client.put(dir, "f").await;
+    client.put(client.mkdir(dir, "new").await.unwrap(), "f").await;
+    assert_eq!([volume.where_is("above/d/f").0, volume.where_is("above/d/new/f").0], [[2], [2]]);
+}
+
 /// Takes the last subvolume out, and stops its brick.
 fn shrink(client: &mut Client) {
     let removed = client.connections.pop().unwrap();
