@@ -70,16 +70,19 @@ async fn a_working_directory_is_made_on_a_new_subvolume_without_a_lookup_of_its_
     if !can_run() {
         return;
     }
-    let mut volume = Volume::new(2);
-    let first = volume.client();
-    let dir = first.mkdir(first.mkdir(ROOT, "above").await.unwrap(), "d").await.unwrap();
-    volume.bricks.push(Brick::new(2));
-    let decommissioned = ["v-client-0".to_owned(), "v-client-1".to_owned()].into();
-    // As after a change of the graph, this client knows the directory by its gfid alone.
-    let client = volume.client_with(Options { decommissioned, ..Options::default() });
-    client.put(dir, "f").await;
-    client.put(client.mkdir(dir, "new").await.unwrap(), "f").await;
-    assert_eq!([volume.where_is("above/d/f").0, volume.where_is("above/d/new/f").0], [[2], [2]]);
+    for old in [1, 2] {
+        let mut volume = Volume::new(old);
+        let first = volume.client();
+        let dir = first.mkdir(first.mkdir(ROOT, "above").await.unwrap(), "d").await.unwrap();
+        volume.bricks.push(Brick::new(old));
+        let decommissioned = (0..old).map(|at| format!("v-client-{at}")).collect();
+        // As after a change of the graph, this client knows the directory by its gfid alone.
+        let client = volume.client_with(Options { decommissioned, ..Options::default() });
+        let new = client.mkdir(dir, "new").await.unwrap();
+        assert!(volume.bricks[old].mode("above/d/new").is_some(), "grown from {old}");
+        client.put(new, "f").await;
+        assert_eq!(volume.where_is("above/d/new/f").0, [old]);
+    }
 }
 
 /// Takes the last subvolume out, and stops its brick.

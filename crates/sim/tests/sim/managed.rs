@@ -48,7 +48,7 @@ fn a_lock_file_in_the_root_has_one_owner_when_the_second_set_is_added() {
 fn a_copy_with_an_old_layout_does_not_accuse_the_good_one() {
     cov_mark::check!(misplaced_name_is_taken_back);
     check(Setup { leads: false, ..with(Rule::Maildir) }, [28]);
-    check(with(Rule::Maildir), [320, 353, 389]);
+    check(with(Rule::Maildir), [2, 14, 23, 44]);
 }
 
 #[test]

@@ -170,7 +170,8 @@ impl Directories {
         let mut missing = Vec::new();
         while missing.len() < DEPTH_MAX && !missing.contains(&parent) {
             match self.read_and(root, parent, Heals::Nothing).await {
-                Ok(dir) if dir.layout.anomalies().missing > 0 => {
+                // The root of a volume that has grown from one subvolume is everywhere, but has no layout yet.
+                Ok(dir) if dir.layout.anomalies().missing > 0 || dir.layout.anomalies().is_torn() => {
                     missing.push(parent);
                     let Some((above, _)) = &dir.place else { break };
                     parent = *above;
