@@ -5,15 +5,18 @@ use rand::RngExt as _;
 
 use super::stage::ADMIN_PATIENCE;
 use super::{Declined, Stage};
+use crate::clock::Seconds;
 use crate::cluster::{Cluster, insist};
+
+/// Time for the mounts to take a new graph, and to begin to use its new bricks.
+const MOUNTS_FOLLOW: Seconds = 2.0;
 
 /// Adds a replica set if the volume has only one. Directories that are made afterwards use both.
 pub(crate) fn provide_two_sets(cluster: &Cluster) -> Result<()> {
     if cluster.sets()?.len() < 2 {
         add_set(cluster, 0)?;
         cluster.await_whole(cluster.settings.patience())?;
-        // Time for the mounts to take the new graph.
-        crate::clock::sleep(2.0);
+        crate::clock::sleep(MOUNTS_FOLLOW);
     }
     Ok(())
 }
@@ -43,7 +46,13 @@ pub(super) fn grow(stage: &Stage) -> Result<()> {
 
 pub(super) fn shrink(stage: &Stage) -> Result<()> {
     let (cluster, sets) = (stage.cluster, stage.cluster.sets()?);
-    let set = &sets[stage.chance().random_range(0..sets.len())];
+    let mut chance = stage.chance();
+    let set = &sets[chance.random_range(0..sets.len())];
+    // A move to new servers: the files go to a set that no rebalance has prepared.
+    if chance.random_bool(0.5) {
+        add_set(cluster, stage.aim.server).context(Declined)?;
+        crate::clock::sleep(MOUNTS_FOLLOW);
+    }
     let words = |last: &str| format!("{} {last}", set.join(" "));
     stage.request("remove-brick", &words("start"))?;
     stage.under_way();

@@ -42,7 +42,7 @@ pub(crate) static EVENTS: &[Event] = {
         row("heal", Nothing, &[NeedsReplicas], maintenance::full_heal, "A full heal"),
         row("new-keys", Nothing, &[], maintenance::new_keys, "All hosts get new keys"),
         row("grow", Nothing, &[Moves], bricks::grow, "A replica set is added, and the volume is rebalanced"),
-        row("shrink", Nothing, &[Moves, NeedsTwoSets], bricks::shrink, "A replica set is emptied and removed"),
+        row("shrink", Nothing, &[Moves, NeedsTwoSets], bricks::shrink, "A replica set is emptied and removed, often just after a new one has come"),
         row("exchange-disk", Disk, &[NeedsReplicas], bricks::exchange, "A brick starts empty after reset-brick"),
         row("replace-brick", Disk, &[NeedsReplicas], bricks::replace, "A new brick takes the place of another"),
         row("volume-set", Nothing, &[], options::of_mounts, "Options change, and with them the mounts' graphs"),

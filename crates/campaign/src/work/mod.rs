@@ -2,6 +2,7 @@
 
 mod counters;
 mod files;
+mod idle_dirs;
 mod listings;
 mod log;
 mod mail;
@@ -34,6 +35,7 @@ pub(crate) static WORKS: &[Work] = &[
     log::EQUAL_LINES,
     listings::WORK,
     xattrs::WORK,
+    idle_dirs::WORK,
 ];
 
 #[derive(Debug)]
