@@ -173,6 +173,12 @@ async fn set_volume(
     {
         return Err(ConnectError::OtherVolume { host, brick, expected, found });
     }
+    let root_gfid: Option<Gfid> = dict.get_str(keys::ROOT_GFID).and_then(|text| text.parse().ok());
+    // An older brick goes by the path alone, and so does any brick before the first one has answered.
+    if root_gfid.is_some_and(|told| told != *options.subdir_gfid.get_or_init(|| told)) {
+        let text = "the mounted path leads to another directory there".to_owned();
+        return Err(ConnectError::Refused { host, brick, errno: Errno::ESTALE, text });
+    }
     let child_up = dict.get_i64("child_up") != Some(0);
     let promises = options.believes.is_some() && dict.get_i64(keys::PROMISES) == Some(1);
     let many_groups = dict.get_i64(keys::MANY_GROUPS) == Some(1);
@@ -184,7 +190,7 @@ async fn set_volume(
         promises,
         was_filling: dict.contains(keys::FILLING),
         disk_session: dict.get_str(keys::DISK_SESSION).map(DiskSession::named),
-        root_gfid: dict.get_str(keys::ROOT_GFID).and_then(|text| text.parse().ok()).unwrap_or(Gfid::ROOT),
+        root_gfid: root_gfid.unwrap_or(Gfid::ROOT),
     };
     let place = dict.get_str(keys::PLACE).map(Into::into);
     let (connection, endpoint) = (step.connection, step.endpoint);
@@ -229,6 +235,9 @@ fn introduction(options: &Options, attempt: u64, volume_id: Option<Uuid>) -> Dic
         if let Some(value) = value {
             dict.set(key, Value::str(value.clone()));
         }
+    }
+    if let Some(gfid) = options.subdir_gfid.get() {
+        dict.set(keys::ROOT_GFID, Value::str(gfid.to_string()));
     }
     if let Some(believes) = options.believes {
         dict.set(keys::PROMISES, Value::Uint(u64::try_from(believes.as_millis()).unwrap_or(u64::MAX)));

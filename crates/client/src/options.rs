@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mortar_api::access::PublicKey;
 use mortar_logic::guard::{FORMER_KEYS, KEY_FILE, RECONNECTS, SERVER_KEYS, of_list};
 use mortar_logic::values::{boolean, is_on};
 use mortar_rpc::tls::{CertificateFiles, ClientTls, Encryption, HostKey};
+use mortar_types::Gfid;
 use mortar_wire::volfile::VolfileVolume;
 use uuid::Uuid;
 
@@ -40,7 +42,7 @@ pub struct Identity {
 impl Identity {
     /// The identity for the next graph of this process.
     pub fn of_process(hostname: impl Into<String>) -> Self {
-        static PROCESS: std::sync::OnceLock<Uuid> = std::sync::OnceLock::new();
+        static PROCESS: OnceLock<Uuid> = OnceLock::new();
         static GRAPHS: AtomicU64 = AtomicU64::new(0);
         Self {
             process: *PROCESS.get_or_init(Uuid::new_v4),
@@ -103,6 +105,9 @@ pub struct Options {
     pub volfile_key: String,
     /// The directory that is this client's root, when it is not the volume's.
     pub subdir: Option<String>,
+    /// The gfid that the first brick has told for `subdir`. All connections of a mount share it, and ask for that
+    /// directory from then on.
+    pub subdir_gfid: Arc<OnceLock<Gfid>>,
     /// Read the brick's files directly if they are on this machine (`own-brick`). Turning it on takes effect with the
     /// next connection.
     pub own_brick: bool,
@@ -149,6 +154,7 @@ impl Options {
             process_name: "mortar".to_owned(),
             volfile_key: String::new(),
             subdir: None,
+            subdir_gfid: Arc::default(),
             own_brick: true,
             keeps_times: true,
             is_in_set: false,

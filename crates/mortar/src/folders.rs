@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use mortar_brick::server::{FolderSource, Root};
+use mortar_brick::server::{Folder, FolderSource};
 use mortar_cli::grammar::Brick;
 use mortar_client::getspec::{self, GetspecOptions, VolfileServer};
 use mortar_rpc::Endpoint;
-use mortar_types::{ClientId, Errno};
+use mortar_types::{ClientId, Errno, Fops};
 use mortar_volume::graph::{Graph, GraphOptions};
 use mortar_wire::volfile::Volfile;
 use tokio::sync::Mutex;
@@ -26,8 +26,8 @@ const MISSING_FOR: Duration = Duration::from_secs(60);
 struct VolumeFolders {
     server: Endpoint,
     volume: String,
-    /// The paths that the volume lacked, and when. Locked during a search, so that one runs at a time.
-    missing: Arc<Mutex<HashMap<String, Instant>>>,
+    /// The directories that the volume lacked, and when. Locked during a search, so that one runs at a time.
+    missing: Arc<Mutex<HashMap<Folder, Instant>>>,
 }
 
 /// `None` unless the command line gives server and volume.
@@ -38,7 +38,7 @@ pub(crate) fn source(words: &Brick) -> Option<Arc<dyn FolderSource>> {
 
 impl VolumeFolders {
     /// Returns false if the volume has no such directory.
-    async fn look_up(&self, path: &str) -> Result<bool> {
+    async fn look_up(&self, folder: &Folder) -> Result<bool> {
         // A volume of one replica set has no such volfile. There the heal makes the directory.
         let id = format!("rebalance/{}", self.volume);
         let server = VolfileServer::connect(GetspecOptions::new(vec![self.server.clone()], id.clone())).await?;
@@ -47,7 +47,8 @@ impl VolumeFolders {
             GraphOptions { glusterd_port: getspec::port_of(&self.server), ..GraphOptions::new("rebalance", id) };
         let graph = Graph::build(&volfile, options)?;
         graph.wait_up(CONNECTS_WITHIN).await?;
-        let found = Root::find(&graph.top, ClientId::default(), path).await;
+        let bricks: Vec<&dyn Fops> = graph.bricks().iter().map(|brick| &**brick as &dyn Fops).collect();
+        let found = folder.find(&graph.top, ClientId::default(), &bricks).await;
         for set in graph.sets() {
             set.layer.quiesce().await;
         }
@@ -57,18 +58,20 @@ impl VolumeFolders {
 
 #[async_trait::async_trait]
 impl FolderSource for VolumeFolders {
-    async fn fetch(self: Arc<Self>, path: &str) {
-        let path = path.to_owned();
+    async fn fetch(self: Arc<Self>, folder: &Folder) {
+        let folder = folder.clone();
         let search = async move {
             let mut missing = Arc::clone(&self.missing).lock_owned().await;
             missing.retain(|_, at| at.elapsed() < MISSING_FOR);
-            if missing.contains_key(&path) {
+            if missing.contains_key(&folder) {
                 return;
             }
             let search = tokio::spawn(async move {
-                match timeout(ENDS_WITHIN, self.look_up(&path)).await {
-                    Ok(Ok(false)) => _ = missing.insert(path, Instant::now()),
-                    Ok(Err(error)) => tracing::debug!(path, %error, "a mounted directory was not looked up"),
+                match timeout(ENDS_WITHIN, self.look_up(&folder)).await {
+                    Ok(Ok(false)) => _ = missing.insert(folder, Instant::now()),
+                    Ok(Err(error)) => {
+                        tracing::debug!(path = folder.path, %error, "a mounted directory was not looked up")
+                    }
                     Ok(Ok(true)) | Err(_) => {}
                 }
             });

@@ -129,7 +129,7 @@ fn fastest(fastest: &mut Speed, bytes: u64, took: Duration) {
 }
 
 /// The file's path from the volume's root; `gfid:` and the gfid when the file no longer has a name.
-async fn path(volume: &dyn Fops, gfid: Gfid) -> String {
+pub(super) async fn path(volume: &dyn Fops, gfid: Gfid) -> String {
     const KEY: &str = "glusterfs.ancestry.path";
     if gfid.is_root() {
         return "/".to_owned();

@@ -17,7 +17,7 @@ use mortar_wire::programs::FOP;
 
 use super::Brick;
 use super::limits::Limits;
-use super::subdir::Root;
+use super::subdir::{Folder, Root};
 use crate::auth::{Claim, Origin, Resolved, Rules, Verdict};
 use crate::options::ServerOptions;
 
@@ -153,7 +153,7 @@ async fn admit(
     params: &Dict,
     reply: &mut Dict,
 ) -> Result<AdmittedClient, Refusal> {
-    let (client, peer, visitor) = (connection.id(), connection.peer(), connection.visitor());
+    let visitor = connection.visitor();
     let text = |key: &str| params.get_str(key).map(str::to_owned);
     if params.iter().any(|(_, value)| value.as_bytes().is_some_and(|bytes| bytes.len() > VALUE_BYTES_MAX)) {
         return Err(Refusal::new(Errno::EINVAL, "Internal error: failed to unserialize request dictionary"));
@@ -173,15 +173,64 @@ async fn admit(
     if !is_ours {
         return Err(Refusal::new(Errno::ENOENT, "Brick not found"));
     }
-    let subdir = text("subdir-mount");
-    let identity = Identity {
-        origin: origin(peer),
+    let folder = Folder {
+        path: text("subdir-mount").unwrap_or_else(|| "/".to_owned()),
+        gfid: params.get_str(ROOT_GFID).and_then(|text| text.parse().ok()),
+    };
+    let mut identity = Identity {
+        origin: origin(connection.peer()),
         username: text("username"),
         password: text("password"),
         certificate_name: connection.certificate_name().map(str::to_owned),
-        subdir: subdir.clone().unwrap_or_else(|| "/".to_owned()),
+        subdir: folder.path.clone(),
     };
     let rules = brick.options();
+    let mut admission = judge(brick, &rules, connection, &identity, &process_uuid).await?;
+    describe_brick(brick, reply);
+    if *brick.began_unfilled.get_or_init(|| is_filling(&*brick.stack.locks)).await {
+        reply.set(FILLING, Value::Int(1));
+    }
+    let (root, path) = find_root(brick, connection.id(), &folder).await?;
+    if path != folder.path {
+        // Rights go by paths, and a client may name any gfid.
+        identity.subdir = path;
+        admission = judge(brick, &rules, connection, &identity, &process_uuid).await?;
+    }
+    let Admission { knows_password, trusted, rights } = admission;
+    if !root.is_whole() {
+        reply.set(ROOT_GFID, Value::str(root.gfid().to_string()));
+    }
+    Ok(AdmittedClient {
+        root,
+        trusted,
+        is_member: trusted || rules.guard.as_ref().is_some_and(|guard| guard.is_member(&visitor)),
+        limits: Limits::of(&rights, root.gfid()).map(Arc::new),
+        visitor,
+        has_key: params.contains(HAS_KEY),
+        rights,
+        knows_password,
+        op_version: params.get_u64("opversion").and_then(|version| version.try_into().ok()).unwrap_or(0),
+        process_name: text("process-name").unwrap_or_else(|| "unknown".to_owned()),
+        process_uuid,
+        identity,
+    })
+}
+
+/// What a client's credentials are worth for the directory that it asks for.
+struct Admission {
+    knows_password: bool,
+    trusted: bool,
+    rights: Rights,
+}
+
+async fn judge(
+    brick: &Brick,
+    rules: &ServerOptions,
+    connection: &Connection,
+    identity: &Identity,
+    process_uuid: &str,
+) -> Result<Admission, Refusal> {
+    let (peer, visitor) = (connection.peer(), connection.visitor());
     if rules.certificates.is_some() && identity.certificate_name.is_none() {
         brick.refusals.note(peer);
         return Err(Refusal::new(Errno::EACCES, "The volume has server.ssl, so its clients need client.ssl"));
@@ -203,28 +252,7 @@ async fn admit(
         }
     };
     brick.refusals.forget(peer);
-    describe_brick(brick, reply);
-    if *brick.began_unfilled.get_or_init(|| is_filling(&*brick.stack.locks)).await {
-        reply.set(FILLING, Value::Int(1));
-    }
-    let root = find_root(brick, client, subdir.as_deref()).await?;
-    if !root.is_whole() {
-        reply.set(ROOT_GFID, Value::str(root.gfid().to_string()));
-    }
-    Ok(AdmittedClient {
-        root,
-        trusted,
-        is_member: trusted || rules.guard.as_ref().is_some_and(|guard| guard.is_member(&visitor)),
-        limits: Limits::of(&rights, root.gfid()).map(Arc::new),
-        visitor,
-        has_key: params.contains(HAS_KEY),
-        rights,
-        knows_password,
-        op_version: params.get_u64("opversion").and_then(|version| version.try_into().ok()).unwrap_or(0),
-        process_name: text("process-name").unwrap_or_else(|| "unknown".to_owned()),
-        process_uuid,
-        identity,
-    })
+    Ok(Admission { knows_password, trusted, rights })
 }
 
 async fn is_filling(store: &dyn Fops) -> bool {
@@ -272,15 +300,15 @@ fn check_version(params: &Dict) -> Result<(), Refusal> {
     Err(Refusal(Errno::EINVAL, format!("version mismatch: client({fops}) - client-mgmt({management})")))
 }
 
-async fn find_root(brick: &Brick, client: ClientId, subdir: Option<&str>) -> Result<Root, Refusal> {
-    let path = subdir.unwrap_or("/");
+async fn find_root(brick: &Brick, client: ClientId, folder: &Folder) -> Result<(Root, String), Refusal> {
+    let path = &folder.path;
     let find = async || {
         let _visit = brick.stack.upcall.visit(client);
-        Root::find(&brick.stack.top, client, path).await
+        folder.find(&brick.stack.top, client, &[&*brick.stack.locks]).await
     };
     let mut found = find().await;
-    if let (Err(Errno::ENOENT), Some(source)) = (found, brick.folders.get()) {
-        Arc::clone(source).fetch(path).await;
+    if let (Err(Errno::ENOENT), Some(source)) = (&found, brick.folders.get()) {
+        Arc::clone(source).fetch(folder).await;
         found = find().await;
     }
     found.map_err(|errno| {

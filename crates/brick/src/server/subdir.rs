@@ -9,8 +9,43 @@ use mortar_types::{ClientId, Context, Errno, Fops, Gfid, Iatt, Pid, Recalled, Re
 /// Makes a directory on a brick that lacks it, as a new one does. A mount of that directory cannot do so itself.
 #[async_trait::async_trait]
 pub trait FolderSource: Send + Sync + std::fmt::Debug {
-    /// Returns soon, whether or not the volume has a directory at `path`.
-    async fn fetch(self: Arc<Self>, path: &str);
+    /// Returns soon, whether or not the volume has the directory.
+    async fn fetch(self: Arc<Self>, folder: &Folder);
+}
+
+/// The directory that a client asks for.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Folder {
+    pub path: String,
+    /// What the path led to when the mount began. The mount stays in that directory if it is moved: with the path
+    /// alone, its root would be another directory on each brick that it has connected to since.
+    pub gfid: Option<Gfid>,
+}
+
+impl Folder {
+    /// Finds the directory in `stack`, as `client`, and returns it with its present path. `bricks` are asked for the
+    /// path of one that was moved.
+    ///
+    /// # Errors
+    /// As for [`Root::find`]; ENOENT if the path leads to another directory, and the wanted one is not found.
+    pub async fn find(
+        &self,
+        stack: &Arc<dyn Fops>,
+        client: ClientId,
+        bricks: &[&dyn Fops],
+    ) -> Result<(Root, String), Errno> {
+        let found = Root::find(stack, client, &self.path).await;
+        let Some(wanted) = self.gfid.filter(|wanted| found != Ok(Root(*wanted))) else {
+            return found.map(|root| (root, self.path.clone()));
+        };
+        for brick in bricks {
+            let path = super::file_usage::path(*brick, wanted).await;
+            if path.starts_with('/') && Root::find(stack, client, &path).await == Ok(Root(wanted)) {
+                return Ok((Root(wanted), path));
+            }
+        }
+        Err(found.err().filter(|errno| *errno != Errno::ENOTDIR).unwrap_or(Errno::ENOENT))
+    }
 }
 
 /// The client's root: [`Gfid::ROOT`], or the gfid of the directory that it mounts.

@@ -135,6 +135,19 @@ async fn a_host_that_is_not_let_in_gets_no_request_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_folder_that_is_asked_for_by_its_gfid_is_judged_by_its_real_path() {
+    let Some(site) = Site::with_rights("rw /in").await else { return };
+    let asked = params(&site.directory)
+        .with("subdir-mount", Value::str("/in"))
+        .with(keys::ROOT_GFID, Value::str(site.outside[0].to_string()));
+    let member = connect(site.brick.address, &site.member_key).await;
+    assert_eq!(member.setvolume(&asked).await.op_ret, 0);
+    assert_eq!(member.lookup(Gfid::ROOT, "f").await.unwrap().stat.gfid, site.outside[1]);
+    let refusal = connect(site.brick.address, &site.client_key).await.setvolume(&asked).await;
+    assert_eq!((refusal.op_ret, refusal.op_errno), (-1, Errno::EACCES.0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_request_reaches_an_inode_outside_the_folder() {
     let Some(site) = Site::with_rights("rw /in").await else { return };
     for folder in ["/", "/out", "/in/../out", "/inner"] {

@@ -44,6 +44,7 @@ mod status;
 mod steps;
 mod stored;
 mod stress;
+mod subdir;
 mod switch;
 mod tombstones;
 mod witness;
