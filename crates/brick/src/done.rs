@@ -22,6 +22,8 @@ pub struct ReplySlot {
     outcome: Remembered,
     /// See [`keys::REPEAT`].
     is_repeat: bool,
+    /// The repeat is of a change that is older than this process's memory.
+    may_have_forgotten: bool,
 }
 
 /// What a brick's process remembers of its latest changes.
@@ -40,8 +42,9 @@ impl Default for Done {
 #[derive(Default)]
 struct RecentReplies {
     by_change: HashMap<[u8; 16], Remembered>,
-    /// The keys of `by_change`, oldest first.
-    order: VecDeque<[u8; 16]>,
+    /// The keys of `by_change`, oldest first, with their times since the start.
+    order: VecDeque<([u8; 16], Duration)>,
+    complete_since: Duration,
 }
 
 impl Done {
@@ -66,33 +69,38 @@ impl Done {
     /// Takes the change's id out of the request and returns the slot for its reply. `None` if the request has no id.
     pub fn of(&self, request: &mut Request) -> Option<ReplySlot> {
         let xdata = request.xdata_mut().as_mut()?;
+        let age = xdata.get_u64(keys::REPEAT).map(Duration::from_millis);
         let (is_repeat, once) = (xdata.remove(keys::REPEAT).is_some(), xdata.remove(keys::ONCE)?);
         let once: [u8; 16] = once.as_bytes()?.as_ref().try_into().ok()?;
-        let mut answers = self.replies.lock();
+        let (mut answers, now) = (self.replies.lock(), self.started.elapsed());
+        let may_have_forgotten = age.is_some_and(|age| now.saturating_sub(answers.complete_since) < age);
         if let Some(answer) = answers.by_change.get(&once) {
-            return Some(ReplySlot { outcome: Arc::clone(answer), is_repeat });
+            return Some(ReplySlot { outcome: Arc::clone(answer), is_repeat, may_have_forgotten });
         }
         if answers.order.len() >= DONE_MAX
-            && let Some(oldest) = answers.order.pop_front()
+            && let Some((oldest, at)) = answers.order.pop_front()
         {
             answers.by_change.remove(&oldest);
+            answers.complete_since = at;
         }
         let answer = Remembered::default();
-        answers.order.push_back(once);
+        answers.order.push_back((once, now));
         answers.by_change.insert(once, Arc::clone(&answer));
-        Some(ReplySlot { outcome: answer, is_repeat })
+        Some(ReplySlot { outcome: answer, is_repeat, may_have_forgotten })
     }
 }
 
 /// Performs the change unless it has succeeded already. A repetition that arrives while the change is under way waits.
 /// A change that has failed had no effect, and is tried again. But the failure of the client's repeat stands for the
 /// lead, because the application has been told of it.
+///
+/// A brick that cannot know whether it has made the change fails like an absent one, so the other copies decide.
 pub fn once(slot: &ReplySlot, perform: impl FnOnce() -> Outcome<Reply>) -> Outcome<Reply> {
     let mut remembered = slot.outcome.lock();
     if let Some(outcome) = remembered.as_ref().filter(|outcome| outcome.is_ok() || !slot.is_repeat) {
         return outcome.clone();
     }
-    let outcome = perform();
+    let outcome = if slot.may_have_forgotten { Err(Errno::ENOTCONN.into()) } else { perform() };
     if outcome.is_ok() || slot.is_repeat {
         *remembered = Some(outcome.clone());
     }
@@ -125,13 +133,28 @@ mod tests {
         );
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_repeat_is_not_made_if_its_change_is_older_than_the_process() {
+        let done = Done::default();
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let repeat = |id: u8, age_ms: u64| {
+            let xdata =
+                Dict::new().with(keys::ONCE, Value::Ptr(vec![id; 16].into())).with(keys::REPEAT, Value::Uint(age_ms));
+            let mut request = Unlink { parent: Gfid::ROOT, name: "f".into(), flags: 0, xdata: Some(xdata) }.into();
+            let slot = done.of(&mut request).expect("it has an id");
+            once(&slot, || Ok(AckReply { xdata: None }.into())).err().map(|failure| failure.errno)
+        };
+        assert_eq!([repeat(1, 3_000), repeat(1, 3_000)], [Some(Errno::ENOTCONN); 2]);
+        assert_eq!([repeat(2, 1_000), repeat(2, 3_000)], [None; 2], "what it has made, it knows");
+    }
+
     #[test]
     fn a_change_whose_repeat_was_refused_is_refused_to_the_lead() {
         let done = Done::default();
         let unlink = |is_repeat: bool, outcome: Outcome<Reply>| {
             let mut xdata = Dict::new().with(keys::ONCE, Value::Ptr(vec![1; 16].into()));
             if is_repeat {
-                xdata.set(keys::REPEAT, Value::Int(1));
+                xdata.set(keys::REPEAT, Value::Uint(0));
             }
             let mut request = Unlink { parent: Gfid::ROOT, name: "f".into(), flags: 0, xdata: Some(xdata) }.into();
             once(&done.of(&mut request).expect("it has an id"), || outcome).is_ok()

@@ -144,7 +144,10 @@ impl DataChanges {
         let removed = hold.grant.gone();
         self.changelogs.fences.fence_all_but(sent_to.or(removed)).await.inspect_err(|_| hold.give_back())?;
         self.children.check_locks(ctx)?;
-        caller.map_or(Ok(()), |caller| caller.check(&request))?;
+        if let Some(caller) = caller {
+            caller.check(&request)?;
+            caller.date(&mut request);
+        }
         let unstable_before = hold.grant.work.burst.lock().unstable();
         self.adapt_sync(&mut request, targets.good, sent_to);
         let appends_to = appends_to(&request, fd.as_deref());

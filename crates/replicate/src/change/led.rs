@@ -208,6 +208,15 @@ impl Caller {
         }
         Ok(())
     }
+
+    /// Tells the bricks how old a repeated change is. One that has restarted since may have made it, and not know.
+    /// Call this just before sending.
+    pub(crate) fn date(&self, request: &mut Request) {
+        if is_repeat(request) {
+            let age = Value::Uint(self.since.elapsed().as_millis() as u64);
+            request.xdata_mut().get_or_insert_default().set(keys::REPEAT, age);
+        }
+    }
 }
 
 /// Whether this layer makes the change as a lead.

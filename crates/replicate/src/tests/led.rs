@@ -119,6 +119,20 @@ async fn a_change_whose_lead_is_lost_is_made_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_repeat_tells_how_long_ago_its_lead_was_asked() {
+    let volume = Volume::new(2);
+    let clients = pair(&volume);
+    let files = log(&clients).await;
+    let has = |request: &Request, key| request.xdata().is_some_and(|xdata| xdata.contains(key));
+    volume.bricks[0].set_plan(move |call| if has(&call.request, keys::LEAD) { Fault::DieAfter } else { Fault::None });
+    volume.bricks[1].set_delay(|| Duration::from_millis(50));
+    volume.clear_logs();
+    append(&clients[0], files[0], "once").await;
+    let age = volume.bricks[1].take_log().iter().find_map(|call| call.request.xdata()?.get_u64(keys::REPEAT));
+    assert!(age >= Some(50), "{age:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_change_is_made_once_if_its_lead_is_lost_and_its_client_is_evicted() {
     let volume = Volume::new(2);
     let clients = pair(&volume);

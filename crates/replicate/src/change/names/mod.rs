@@ -151,7 +151,7 @@ impl NameChanges {
         self.without_lead(ctx, request, caller).await.map_err(|failure| id.attach(failure))
     }
 
-    async fn without_lead(&self, ctx: &Context, request: Request, caller: &Caller) -> Outcome<Reply> {
+    async fn without_lead(&self, ctx: &Context, mut request: Request, caller: &Caller) -> Outcome<Reply> {
         let NamesInOrder { plan, gates, order, moves } = self.take_turn(ctx, &request).await?;
         // Healers and movers come back by themselves, so only applications wait for a heal.
         let (mut tries, mut may_heal) = (Tries::default(), !ctx.pid.is_internal());
@@ -177,6 +177,7 @@ impl NameChanges {
         if !plan.victims.is_empty() {
             Box::pin(self.marks.pass_up(&plan, begun.targets)).await?;
         }
+        caller.date(&mut request);
         let was_sent = is_repeat(&request);
         let locked = &Context { granted_at: begun.granted_at, ..ctx.clone() };
         let mut outcome = self.run(locked, request, &plan, &begun).await;
