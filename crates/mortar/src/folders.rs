@@ -70,7 +70,7 @@ impl FolderSource for VolumeFolders {
                 match timeout(ENDS_WITHIN, self.look_up(&folder)).await {
                     Ok(Ok(false)) => _ = missing.insert(folder, Instant::now()),
                     Ok(Err(error)) => {
-                        tracing::debug!(path = folder.path, %error, "a mounted directory was not looked up")
+                        tracing::debug!(path = folder.path, %error, "a mounted directory was not looked up");
                     }
                     Ok(Ok(true)) | Err(_) => {}
                 }
