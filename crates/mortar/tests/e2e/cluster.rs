@@ -87,7 +87,17 @@ pub(crate) fn lab_of(options: Options, system_of: impl Fn(&str) -> System) -> Re
 
 /// Starts the daemon as `service glusterd start` would, and waits until it answers.
 pub(crate) fn start_daemon(host: &Host) -> Result<()> {
-    host.ok("glusterd")?;
+    // The last thread of a killed daemon may still hold the port.
+    let start = || host.ok("glusterd");
+    let mut started = start();
+    wait::until(Duration::from_secs(5), || {
+        let is_held = started.as_ref().is_err_and(|error| error.to_string().contains("Address already in use"));
+        if is_held {
+            started = start();
+        }
+        !is_held
+    });
+    started?;
     let up = wait::until(Duration::from_secs(20), || host.ok("gluster peer status").is_ok());
     ensure!(up, "{}: glusterd does not answer\n{}", host.name(), logs(host));
     Ok(())

@@ -267,7 +267,8 @@ fn a_stolen_node_is_shut_out_and_replaced() {
         says(&refusal(gfs1, "gluster peer probe gfs2")?, "is revoked")?;
 
         gfs2.kill_all();
-        gfs2.ok("umount -l /run/m; rm -r /var/lib/mortar/* /srv/gfs/brick && glusterd")?;
+        gfs2.ok("umount -l /run/m; rm -r /var/lib/mortar/* /srv/gfs/brick")?;
+        cluster::start_daemon(gfs2)?;
         gfs1.ok("mortar pool replace-node gfs2")?;
         ensure!(wait::until(PATIENCE, || reaches(kolab, SPOOL, "gfs2")), "{}", cluster::logs(kolab));
         cluster::healed(&lab, PATIENCE)?;
