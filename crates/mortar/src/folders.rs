@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use mortar_brick::server::{Folder, FolderSource};
+use mortar_brick::server::{FolderSource, WantedFolder};
 use mortar_cli::grammar::Brick;
 use mortar_client::getspec::{self, GetspecOptions, VolfileServer};
 use mortar_rpc::Endpoint;
@@ -27,7 +27,7 @@ struct VolumeFolders {
     server: Endpoint,
     volume: String,
     /// The directories that the volume lacked, and when. Locked during a search, so that one runs at a time.
-    missing: Arc<Mutex<HashMap<Folder, Instant>>>,
+    missing: Arc<Mutex<HashMap<WantedFolder, Instant>>>,
 }
 
 /// `None` unless the command line gives server and volume.
@@ -38,7 +38,7 @@ pub(crate) fn source(words: &Brick) -> Option<Arc<dyn FolderSource>> {
 
 impl VolumeFolders {
     /// Returns false if the volume has no such directory.
-    async fn look_up(&self, folder: &Folder) -> Result<bool> {
+    async fn look_up(&self, folder: &WantedFolder) -> Result<bool> {
         // A volume of one replica set has no such volfile. There the heal makes the directory.
         let id = format!("rebalance/{}", self.volume);
         let server = VolfileServer::connect(GetspecOptions::new(vec![self.server.clone()], id.clone())).await?;
@@ -58,7 +58,7 @@ impl VolumeFolders {
 
 #[async_trait::async_trait]
 impl FolderSource for VolumeFolders {
-    async fn fetch(self: Arc<Self>, folder: &Folder) {
+    async fn fetch(self: Arc<Self>, folder: &WantedFolder) {
         let folder = folder.clone();
         let search = async move {
             let mut missing = Arc::clone(&self.missing).lock_owned().await;

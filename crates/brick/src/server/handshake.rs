@@ -17,7 +17,7 @@ use mortar_wire::programs::FOP;
 
 use super::Brick;
 use super::limits::Limits;
-use super::subdir::{Folder, Root};
+use super::subdir::{Root, WantedFolder};
 use crate::auth::{Claim, Origin, Resolved, Rules, Verdict};
 use crate::options::ServerOptions;
 
@@ -173,7 +173,7 @@ async fn admit(
     if !is_ours {
         return Err(Refusal::new(Errno::ENOENT, "Brick not found"));
     }
-    let folder = Folder {
+    let folder = WantedFolder {
         path: text("subdir-mount").unwrap_or_else(|| "/".to_owned()),
         gfid: params.get_str(ROOT_GFID).and_then(|text| text.parse().ok()),
     };
@@ -300,7 +300,7 @@ fn check_version(params: &Dict) -> Result<(), Refusal> {
     Err(Refusal(Errno::EINVAL, format!("version mismatch: client({fops}) - client-mgmt({management})")))
 }
 
-async fn find_root(brick: &Brick, client: ClientId, folder: &Folder) -> Result<(Root, String), Refusal> {
+async fn find_root(brick: &Brick, client: ClientId, folder: &WantedFolder) -> Result<(Root, String), Refusal> {
     let path = &folder.path;
     let find = async || {
         let _visit = brick.stack.upcall.visit(client);

@@ -62,7 +62,7 @@ use limits::Limits;
 use refusals::Refusals;
 pub use sequence::perform_all;
 use session::ClientSession;
-pub use subdir::{Folder, FolderSource, Root};
+pub use subdir::{FolderSource, Root, WantedFolder};
 
 /// The layers below the server. `top` is what fops are given to; the others also need to know of clients.
 #[derive(Clone)]

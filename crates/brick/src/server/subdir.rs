@@ -10,19 +10,19 @@ use mortar_types::{ClientId, Context, Errno, Fops, Gfid, Iatt, Pid, Recalled, Re
 #[async_trait::async_trait]
 pub trait FolderSource: Send + Sync + std::fmt::Debug {
     /// Returns soon, whether or not the volume has the directory.
-    async fn fetch(self: Arc<Self>, folder: &Folder);
+    async fn fetch(self: Arc<Self>, folder: &WantedFolder);
 }
 
 /// The directory that a client asks for.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Folder {
+pub struct WantedFolder {
     pub path: String,
     /// What the path led to when the mount began. The mount stays in that directory if it is moved: with the path
     /// alone, its root would be another directory on each brick that it has connected to since.
     pub gfid: Option<Gfid>,
 }
 
-impl Folder {
+impl WantedFolder {
     /// Finds the directory in `stack`, as `client`, and returns it with its present path. `bricks` are asked for the
     /// path of one that was moved.
     ///
