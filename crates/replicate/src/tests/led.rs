@@ -32,6 +32,14 @@ async fn log([one, two]: &[Client; 2]) -> [(Gfid, Fd); 2] {
     files
 }
 
+fn has(request: &Request, key: &str) -> bool {
+    request.xdata().is_some_and(|xdata| xdata.contains(key))
+}
+
+fn lead_dies_before_its_reply(volume: &Volume) {
+    volume.bricks[0].set_plan(|call| if has(&call.request, keys::LEAD) { Fault::DieAfter } else { Fault::None });
+}
+
 fn asks(volume: &Volume) -> usize {
     let calls = volume.bricks.iter().flat_map(|brick| brick.take_log());
     calls.filter(|call| call.request.xdata().is_some_and(|xdata| xdata.contains(keys::LEAD))).count()
@@ -123,8 +131,7 @@ async fn a_repeat_tells_how_long_ago_its_lead_was_asked() {
     let volume = Volume::new(2);
     let clients = pair(&volume);
     let files = log(&clients).await;
-    let has = |request: &Request, key| request.xdata().is_some_and(|xdata| xdata.contains(key));
-    volume.bricks[0].set_plan(move |call| if has(&call.request, keys::LEAD) { Fault::DieAfter } else { Fault::None });
+    lead_dies_before_its_reply(&volume);
     volume.bricks[1].set_delay(|| Duration::from_millis(50));
     volume.clear_logs();
     append(&clients[0], files[0], "once").await;
@@ -137,8 +144,7 @@ async fn a_change_is_made_once_if_its_lead_is_lost_and_its_client_is_evicted() {
     let volume = Volume::new(2);
     let clients = pair(&volume);
     let files = log(&clients).await;
-    let has = |request: &Request, key| request.xdata().is_some_and(|xdata| xdata.contains(key));
-    volume.bricks[0].set_plan(move |call| if has(&call.request, keys::LEAD) { Fault::DieAfter } else { Fault::None });
+    lead_dies_before_its_reply(&volume);
     let mut is_first = true;
     volume.bricks[1].set_plan(move |call| {
         let is_refused = has(&call.request, keys::REPEAT) && std::mem::take(&mut is_first);
