@@ -17,6 +17,7 @@ use mortar_wire::xdr::{DecodeError, Writer};
 use uuid::Uuid;
 
 use crate::options::Options;
+use crate::subdir::PathView;
 
 /// The op-version that we tell bricks: GlusterFS 10's.
 const OP_VERSION: i64 = 100_000;
@@ -156,12 +157,15 @@ async fn set_volume(
     let reply: SetvolumeReply = step.call(programs::HANDSHAKE, procedure, AuthKind::V3, &request).await?;
     let (op_ret, op_errno, dict) = (reply.op_ret, reply.op_errno, reply.dict.into_dict());
     let (host, brick) = (options.host.clone(), options.subvolume.clone());
+    let view = PathView::of_handshake(&dict);
+    let root_gfid = view.leads_to;
+    let mounted = if options.subdir.is_some() { options.mounted_dir.choose(&options.name, view).await } else { None };
     if op_ret < 0 {
         let text = dict.get_str("ERROR").unwrap_or("no reason is given").to_owned();
         return Err(match Errno(op_errno) {
             Errno::EACCES => ConnectError::AuthFailed { host, brick, text },
-            // A directory that does not exist will not appear by waiting (`client-handshake.c`, subdir mounts).
-            Errno::ENOENT if options.subdir.is_some() && text.contains("subdirectory") => {
+            // A directory that no brick has will not appear by waiting (`client-handshake.c`, subdir mounts).
+            Errno::ENOENT if options.subdir.is_some() && mounted.is_none() && text.contains("subdirectory") => {
                 ConnectError::AuthFailed { host, brick, text }
             }
             errno => ConnectError::Refused { host, brick, errno, text },
@@ -173,9 +177,8 @@ async fn set_volume(
     {
         return Err(ConnectError::OtherVolume { host, brick, expected, found });
     }
-    let root_gfid: Option<Gfid> = dict.get_str(keys::ROOT_GFID).and_then(|text| text.parse().ok());
-    // An older brick goes by the path alone, and so does any brick before the first one has answered.
-    if root_gfid.is_some_and(|told| told != *options.subdir_gfid.get_or_init(|| told)) {
+    // An older brick goes by the path alone, and so does any brick before the directory is chosen.
+    if root_gfid.is_some() && root_gfid != mounted {
         let text = "the mounted path leads to another directory there".to_owned();
         return Err(ConnectError::Refused { host, brick, errno: Errno::ESTALE, text });
     }
@@ -236,7 +239,7 @@ fn introduction(options: &Options, attempt: u64, volume_id: Option<Uuid>) -> Dic
             dict.set(key, Value::str(value.clone()));
         }
     }
-    if let Some(gfid) = options.subdir_gfid.get() {
+    if let Some(gfid) = options.mounted_dir.gfid() {
         dict.set(keys::ROOT_GFID, Value::str(gfid.to_string()));
     }
     if let Some(believes) = options.believes {

@@ -13,6 +13,7 @@
 //!   brick                      the layer: requests, open files, upcalls, and the task that connects again
 //!     link                     one connection after its handshake; recall_answers and listing work through it
 //!     connect, backoff         the handshake, and the pause before the next attempt
+//!     subdir                   the directory of a subdirectory mount
 //!     fds                      what is open, to be restored on the next connection
 //!     absence, unsynced        how long the brick is awaited; what a power cut takes from a brick without replicas
 //!     evictions, sole          what the brick has said about this client
@@ -42,6 +43,7 @@ pub mod role;
 pub mod section;
 pub mod sole;
 mod state;
+mod subdir;
 pub use mortar_rpc::unbroken;
 mod unsynced;
 
@@ -52,3 +54,4 @@ pub use brick::BrickClient;
 pub use connect::ConnectError;
 pub use options::{GLUSTERD_PORT, Identity, Options, OptionsError};
 pub use state::ConnectionState;
+pub use subdir::MountedDir;

@@ -9,11 +9,11 @@ use mortar_api::access::PublicKey;
 use mortar_logic::guard::{FORMER_KEYS, KEY_FILE, RECONNECTS, SERVER_KEYS, of_list};
 use mortar_logic::values::{boolean, is_on};
 use mortar_rpc::tls::{CertificateFiles, ClientTls, Encryption, HostKey};
-use mortar_types::Gfid;
 use mortar_wire::volfile::VolfileVolume;
 use uuid::Uuid;
 
 use crate::host_key;
+use crate::subdir::MountedDir;
 
 /// Where glusterd listens.
 pub const GLUSTERD_PORT: u16 = 24007;
@@ -105,9 +105,8 @@ pub struct Options {
     pub volfile_key: String,
     /// The directory that is this client's root, when it is not the volume's.
     pub subdir: Option<String>,
-    /// The gfid that the first brick has told for `subdir`. All connections of a mount share it, and ask for that
-    /// directory from then on.
-    pub subdir_gfid: Arc<OnceLock<Gfid>>,
+    /// What `subdir` led to when the mount began.
+    pub mounted_dir: Arc<MountedDir>,
     /// Read the brick's files directly if they are on this machine (`own-brick`). Turning it on takes effect with the
     /// next connection.
     pub own_brick: bool,
@@ -154,7 +153,7 @@ impl Options {
             process_name: "mortar".to_owned(),
             volfile_key: String::new(),
             subdir: None,
-            subdir_gfid: Arc::default(),
+            mounted_dir: Arc::default(),
             own_brick: true,
             keeps_times: true,
             is_in_set: false,

@@ -158,6 +158,8 @@ pub const REPEAT: &str = "mortar.repeat";
 pub const DISK_SESSION: &str = "mortar.disk-session";
 /// Our own brick's SETVOLUME reply to a client that mounts a subdirectory: the gfid that this directory has in the volume.
 pub const ROOT_GFID: &str = "mortar.root-gfid";
+/// In that reply, also if the directory is not found: the bricks that have missed names on its path, separated by spaces.
+pub const PATH_ACCUSES: &str = "mortar.path-accuses";
 /// Our own brick's SETVOLUME reply: where its directory is, for clients on the same machine (`mortar_sys::brick_place`). Not in the reply of a
 /// brick without contents.
 pub const PLACE: &str = "mortar.place";

@@ -8,8 +8,8 @@ use mortar_logic::guard::{Guard, NOT_LET_IN, Visitor};
 use mortar_rpc::server::{Connection, Peer};
 use mortar_types::fop::Getxattr;
 use mortar_types::keys::{
-    COMPOUNDS, COMPOUNDS_VERSION, DISK_SESSION, FILLING, HAS_KEY, LEADS, MANY_GROUPS, PLACE, PROMISES, ROOT_GFID,
-    TRACES,
+    COMPOUNDS, COMPOUNDS_VERSION, DISK_SESSION, FILLING, HAS_KEY, LEADS, MANY_GROUPS, PATH_ACCUSES, PLACE, PROMISES,
+    ROOT_GFID, TRACES,
 };
 use mortar_types::{ClientId, Context, Dict, Errno, Fops, Gfid, Pid, Value};
 use mortar_wire::handshake::SetvolumeReply;
@@ -189,6 +189,9 @@ async fn admit(
     describe_brick(brick, reply);
     if *brick.began_unfilled.get_or_init(|| is_filling(&*brick.stack.locks)).await {
         reply.set(FILLING, Value::Int(1));
+    }
+    if let Some(accused) = folder.accused(&*brick.stack.locks).await {
+        reply.set(PATH_ACCUSES, Value::str(accused));
     }
     let (root, path) = find_root(brick, connection.id(), &folder).await?;
     if path != folder.path {

@@ -1,9 +1,11 @@
 //! Mounts of a directory of the volume: for the client, that directory is the root.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mortar_types::fop::{Ipc, Lookup};
+use mortar_logic::replicate::changelog::{Changelog, Slot};
+use mortar_types::fop::{Getxattr, Ipc, Lookup};
 use mortar_types::{ClientId, Context, Errno, Fops, Gfid, Iatt, Pid, Recalled, Reply, Request, Upcall, Value, keys};
 
 /// Makes a directory on a brick that lacks it, as a new one does. A mount of that directory cannot do so itself.
@@ -46,6 +48,32 @@ impl WantedFolder {
         }
         Err(found.err().filter(|errno| *errno != Errno::ENOTDIR).unwrap_or(Errno::ENOENT))
     }
+
+    /// The value of [`keys::PATH_ACCUSES`]; `None` if the directories on the path accuse nobody.
+    pub(super) async fn accused(&self, store: &dyn Fops) -> Option<String> {
+        let (ctx, mut at, mut accused) = (Context::internal(Pid(0)), Gfid::ROOT, BTreeSet::new());
+        for name in names(&self.path) {
+            let xattrs = store.fop(&ctx, Getxattr { gfid: at, name: None, xdata: None }).await;
+            let xattrs = xattrs.ok().and_then(|reply| reply.dict).unwrap_or_default();
+            accused.extend(xattrs.iter().filter_map(|(key, value)| {
+                let brick = key.strip_prefix(keys::XATTR_AFR_PREFIX).filter(|_| key != keys::XATTR_AFR_DIRTY)?;
+                (Changelog::from_bytes(value.as_bytes()?)?.get(Slot::Entry) > 0).then(|| brick.to_owned())
+            }));
+            let Ok(next) = descend(store, &ctx, at, name).await else { break };
+            at = next;
+        }
+        accused.into_iter().reduce(|all, brick| all + " " + &brick)
+    }
+}
+
+fn names(path: &str) -> impl Iterator<Item = &str> {
+    path.split('/').filter(|name| !name.is_empty())
+}
+
+async fn descend(stack: &dyn Fops, ctx: &Context, parent: Gfid, name: &str) -> Result<Gfid, Errno> {
+    let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: Bytes::from(name.to_owned()), xdata: None };
+    let found = stack.fop(ctx, lookup).await.map_err(|failure| failure.errno)?;
+    if found.stat.is_dir() { Ok(found.stat.gfid) } else { Err(Errno::ENOTDIR) }
 }
 
 /// The client's root: [`Gfid::ROOT`], or the gfid of the directory that it mounts.
@@ -61,14 +89,8 @@ impl Root {
     pub async fn find(stack: &Arc<dyn Fops>, client: ClientId, path: &str) -> Result<Self, Errno> {
         let ctx = Context { client, ..Context::internal(Pid(0)) };
         let mut at = Gfid::ROOT;
-        for name in path.split('/').filter(|name| !name.is_empty()) {
-            let name = Bytes::from(name.to_owned());
-            let lookup = Lookup { gfid: Gfid::NULL, parent: at, flags: 0, name, xdata: None };
-            let found = stack.fop(&ctx, lookup).await.map_err(|failure| failure.errno)?;
-            if !found.stat.is_dir() {
-                return Err(Errno::ENOTDIR);
-            }
-            at = found.stat.gfid;
+        for name in names(path) {
+            at = descend(&**stack, &ctx, at, name).await?;
         }
         Ok(Self(at))
     }

@@ -47,6 +47,7 @@ pub(super) async fn keep_connected(shared: Arc<Shared>) {
         }
         let volume_id = *shared.volume_id.lock();
         let connected = connect::connect(&options, generation.0 - 1, volume_id, Arc::new(events)).await;
+        let connected = connected.inspect_err(|_| options.mounted_dir.excuse(&options.name));
         if let Some(link) = replaced.take() {
             shared.close(&link);
         }

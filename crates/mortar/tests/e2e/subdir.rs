@@ -46,3 +46,24 @@ fn a_mount_follows_its_directory_to_new_bricks() {
         works_in_its_own_directory(&lab)
     });
 }
+
+#[test]
+fn a_new_mount_does_not_believe_a_brick_that_is_behind() {
+    run("a_new_mount_does_not_believe_a_brick_that_is_behind", || {
+        let lab = started("replica 2 @a @b")?;
+        volume(&lab, "set imap0 cluster.self-heal-daemon off")?;
+        in_fresh_mount(&lab, "mkdir -p u/replaced u/moved")?;
+        stop_brick(&lab, "a")?;
+        in_fresh_mount(&lab, "cd u && mv replaced x && mv moved y && mkdir replaced new && touch {replaced,new}/mail")?;
+        volume(&lab, "start imap0 force")?;
+        let mount = |name: &str| format!("mount -t glusterfs gfs1:/imap0/u/{name} {INSIDE}");
+        let kolab = lab.host("kolab");
+        kolab.ok(&format!("mkdir -p {INSIDE}"))?;
+        // Either brick may answer first.
+        for name in ["replaced", "new"].repeat(4) {
+            kolab.ok(&format!("{} && test -f {INSIDE}/mail && umount {INSIDE}", mount(name)))?;
+            kolab.ok(&format!("! {}", mount("moved")))?;
+        }
+        Ok(())
+    });
+}

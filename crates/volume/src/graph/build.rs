@@ -376,7 +376,8 @@ fn client_options(
     client.process_name.clone_from(&options.process_name);
     client.volfile_key.clone_from(&options.volfile_key);
     client.subdir.clone_from(&options.subdir);
-    client.subdir_gfid = Arc::clone(&options.subdir_gfid);
+    client.mounted_dir = Arc::clone(&options.mounted_dir);
+    client.mounted_dir.await_brick(&client.name);
     client.gather = options.gather;
     client.believes = options.believes;
     if let Some(ping_timeout) = options.ping_timeout {

@@ -12,15 +12,15 @@ mod wait;
 mod wiring;
 
 use std::collections::HashMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mortar_client::section::BadValue;
-use mortar_client::{BrickClient, Identity, OptionsError};
+use mortar_client::{BrickClient, Identity, MountedDir, OptionsError};
 use mortar_distribute::{self as distribute, Distribute};
 use mortar_replicate::{self as replicate, Replicate};
 use mortar_set::SetLayer;
-use mortar_types::{Fops, Gfid};
+use mortar_types::Fops;
 use mortar_wire::volfile::{Volfile, VolfileVolume};
 
 pub use build::Plan;
@@ -38,8 +38,8 @@ pub struct GraphOptions {
     pub volfile_key: String,
     /// The directory that becomes the root.
     pub subdir: Option<String>,
-    /// Passes from graph to graph ([`mortar_client::Options::subdir_gfid`]).
-    pub subdir_gfid: Arc<OnceLock<Gfid>>,
+    /// Passes from graph to graph ([`mortar_client::Options::mounted_dir`]).
+    pub mounted_dir: Arc<MountedDir>,
     /// Overrides the volfile's `ping-timeout`, and may be less than a second.
     pub ping_timeout: Option<Duration>,
     /// The port at which the bricks' hosts are asked for brick ports, if not 24007.
@@ -60,7 +60,7 @@ impl GraphOptions {
             process_name: process_name.into(),
             volfile_key: volfile_key.into(),
             subdir: None,
-            subdir_gfid: Arc::default(),
+            mounted_dir: Arc::default(),
             ping_timeout: None,
             glusterd_port: None,
             gather: false,
