@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use mortar_logic::receipts::{Receipt, Receipts};
 use mortar_types::fop::AckReply;
-use mortar_types::{Errno, Outcome, Reply, Request, keys};
+use mortar_types::{Context, Effect, Errno, Gfid, Outcome, Pid, Reply, Request, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Changes remembered, some 500 bytes each. A client repeats one within seconds.
 const DONE_MAX: usize = 16_384;
+/// Inodes share so many times of their last heal. A shared time only fails a repeat that could have been made.
+const HEAL_SLOTS: u16 = 16_384;
 
 /// The outcome of a change: `None` until it has succeeded, or its client's repeat has failed.
 type Remembered = Arc<Mutex<Option<Outcome<Reply>>>>;
@@ -24,6 +26,8 @@ pub struct ReplySlot {
     is_repeat: bool,
     /// The repeat is of a change that is older than this process's memory.
     may_have_forgotten: bool,
+    /// The repeat is of a change that a heal may have brought to this copy, or taken from it.
+    was_healed: bool,
 }
 
 /// What a brick's process remembers of its latest changes.
@@ -45,6 +49,16 @@ struct RecentReplies {
     /// The keys of `by_change`, oldest first, with their times since the start.
     order: VecDeque<([u8; 16], Duration)>,
     complete_since: Duration,
+    /// When a heal last changed the contents or names of an inode, by [`heal_slots`].
+    healed: HashMap<u16, Duration>,
+}
+
+/// Stands for the file or the directories that a request changes.
+fn heal_slots(request: &Request) -> impl Iterator<Item = u16> {
+    let (made, removed) = request.made_and_removed();
+    let file = request.gfid().filter(|_| request.effect() == Effect::Contents);
+    let inodes = made.into_iter().chain(removed).map(|(parent, _)| parent).chain(file);
+    inodes.map(|Gfid([.., high, low])| u16::from_be_bytes([high, low]) % HEAL_SLOTS)
 }
 
 impl Done {
@@ -67,15 +81,21 @@ impl Done {
     }
 
     /// Takes the change's id out of the request and returns the slot for its reply. `None` if the request has no id.
-    pub fn of(&self, request: &mut Request) -> Option<ReplySlot> {
+    /// Must see the requests of heals too.
+    pub fn of(&self, ctx: &Context, request: &mut Request) -> Option<ReplySlot> {
+        if ctx.pid == Pid::SELF_HEAL_DAEMON {
+            self.replies.lock().healed.extend(heal_slots(request).map(|slot| (slot, self.started.elapsed())));
+        }
         let xdata = request.xdata_mut().as_mut()?;
         let age = xdata.get_u64(keys::REPEAT).map(Duration::from_millis);
         let (is_repeat, once) = (xdata.remove(keys::REPEAT).is_some(), xdata.remove(keys::ONCE)?);
         let once: [u8; 16] = once.as_bytes()?.as_ref().try_into().ok()?;
         let (mut answers, now) = (self.replies.lock(), self.started.elapsed());
-        let may_have_forgotten = age.is_some_and(|age| now.saturating_sub(answers.complete_since) < age);
+        let is_after_change = |at: &Duration| age.is_some_and(|age| now.saturating_sub(*at) < age);
+        let may_have_forgotten = is_after_change(&answers.complete_since);
+        let was_healed = heal_slots(request).filter_map(|slot| answers.healed.get(&slot)).any(is_after_change);
         if let Some(answer) = answers.by_change.get(&once) {
-            return Some(ReplySlot { outcome: Arc::clone(answer), is_repeat, may_have_forgotten });
+            return Some(ReplySlot { outcome: Arc::clone(answer), is_repeat, may_have_forgotten, was_healed });
         }
         if answers.order.len() >= DONE_MAX
             && let Some((oldest, at)) = answers.order.pop_front()
@@ -86,7 +106,7 @@ impl Done {
         let answer = Remembered::default();
         answers.order.push_back((once, now));
         answers.by_change.insert(once, Arc::clone(&answer));
-        Some(ReplySlot { outcome: answer, is_repeat, may_have_forgotten })
+        Some(ReplySlot { outcome: answer, is_repeat, may_have_forgotten, was_healed })
     }
 }
 
@@ -94,9 +114,13 @@ impl Done {
 /// A change that has failed had no effect, and is tried again. But the failure of the client's repeat stands for the
 /// lead, because the application has been told of it.
 ///
-/// A brick that cannot know whether it has made the change fails like an absent one, so the other copies decide.
+/// A brick that cannot know whether it has the change fails like an absent one, so the other copies decide.
 pub fn once(slot: &ReplySlot, perform: impl FnOnce() -> Outcome<Reply>) -> Outcome<Reply> {
     let mut remembered = slot.outcome.lock();
+    if slot.was_healed {
+        cov_mark::hit!(repeat_meets_a_healed_copy);
+        return remembered.insert(Err(Errno::ENOTCONN.into())).clone();
+    }
     if let Some(outcome) = remembered.as_ref().filter(|outcome| outcome.is_ok() || !slot.is_repeat) {
         return outcome.clone();
     }
@@ -109,8 +133,8 @@ pub fn once(slot: &ReplySlot, perform: impl FnOnce() -> Outcome<Reply>) -> Outco
 
 #[cfg(test)]
 mod tests {
-    use mortar_types::fop::{AckReply, Unlink};
-    use mortar_types::{Dict, Errno, Gfid, Value};
+    use mortar_types::fop::{AckReply, Unlink, Write};
+    use mortar_types::{Dict, Fd, Value};
 
     use super::*;
 
@@ -120,7 +144,7 @@ mod tests {
         let mut unlink = |number: Option<u8>| {
             let xdata = number.map(|number| Dict::new().with(keys::ONCE, Value::Ptr(vec![number; 16].into())));
             let mut request = Unlink { parent: Gfid::ROOT, name: "f".into(), flags: 0, xdata }.into();
-            let answer = done.of(&mut request)?;
+            let answer = done.of(&Context::default(), &mut request)?;
             let outcome = once(&answer, || {
                 times += 1;
                 if times == 2 { Ok(AckReply { xdata: None }.into()) } else { Err(Errno::ENOENT.into()) }
@@ -141,11 +165,31 @@ mod tests {
             let xdata =
                 Dict::new().with(keys::ONCE, Value::Ptr(vec![id; 16].into())).with(keys::REPEAT, Value::Uint(age_ms));
             let mut request = Unlink { parent: Gfid::ROOT, name: "f".into(), flags: 0, xdata: Some(xdata) }.into();
-            let slot = done.of(&mut request).expect("it has an id");
+            let slot = done.of(&Context::default(), &mut request).expect("it has an id");
             once(&slot, || Ok(AckReply { xdata: None }.into())).err().map(|failure| failure.errno)
         };
         assert_eq!([repeat(1, 3_000), repeat(1, 3_000)], [Some(Errno::ENOTCONN); 2]);
         assert_eq!([repeat(2, 1_000), repeat(2, 3_000)], [None; 2], "what it has made, it knows");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_repeat_fails_on_a_copy_that_was_healed_since_its_change() {
+        let done = Done::default();
+        let write = |file: u8| Write::new(Gfid([file; 16]), Fd::ANONYMOUS, 0, "line");
+        let repeat = |file: u8, id: u8, age_ms: u64| {
+            let xdata =
+                Dict::new().with(keys::ONCE, Value::Ptr(vec![id; 16].into())).with(keys::REPEAT, Value::Uint(age_ms));
+            let slot = done.of(&Context::default(), &mut Write { xdata: Some(xdata), ..write(file) }.into());
+            once(&slot.expect("it has an id"), || Ok(AckReply { xdata: None }.into())).is_ok()
+        };
+        tokio::time::sleep(Duration::from_secs(9)).await;
+        assert!(repeat(1, 1, 0));
+        done.of(&Context::internal(Pid::SELF_HEAL_DAEMON), &mut write(1).into());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(!repeat(1, 1, 2_000), "the heal may have undone what this copy remembers");
+        assert!(!repeat(1, 2, 2_000), "the heal may have brought the line");
+        assert!(repeat(1, 3, 500), "the heal came before this change");
+        assert!(repeat(2, 4, 2_000), "another file");
     }
 
     #[test]
@@ -157,7 +201,7 @@ mod tests {
                 xdata.set(keys::REPEAT, Value::Uint(0));
             }
             let mut request = Unlink { parent: Gfid::ROOT, name: "f".into(), flags: 0, xdata: Some(xdata) }.into();
-            once(&done.of(&mut request).expect("it has an id"), || outcome).is_ok()
+            once(&done.of(&Context::default(), &mut request).expect("it has an id"), || outcome).is_ok()
         };
         assert!(!unlink(true, Err(Errno::ENOENT.into())));
         assert!(!unlink(false, Ok(AckReply { xdata: None }.into())));

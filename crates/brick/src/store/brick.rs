@@ -101,7 +101,7 @@ impl StoreParts {
     fn perform_unless_done(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         let is_of_attributes = matches!(request.effect(), Effect::Attributes | Effect::Xattrs | Effect::Marks);
         let _changing = request.gfid().filter(|_| is_of_attributes).map(|gfid| self.changes().attributes(gfid));
-        let Some(answer) = self.done.of(&mut request) else { return self.perform_and_tell(ctx, request) };
+        let Some(answer) = self.done.of(ctx, &mut request) else { return self.perform_and_tell(ctx, request) };
         let created = if let Request::Create(create) = &request { Some(create.flags) } else { None };
         let mut is_first = false;
         let outcome = once(&answer, || {

@@ -224,7 +224,7 @@ impl Disk {
 impl Fops for Disk {
     async fn call(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         let memory = Arc::clone(&self.done.lock());
-        let done = memory.of(&mut request);
+        let done = memory.of(ctx, &mut request);
         let (wait, process) = {
             let mut state = self.state.lock();
             let Sickness { slow_ms, stall_ms, .. } = state.sickness;

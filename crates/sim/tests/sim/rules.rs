@@ -93,7 +93,7 @@ fn a_link_stays_when_a_copy_has_only_missed_the_file() {
 /// The lead makes a link on the one good copy, its reply is lost, and the other copy is healed before the repeat.
 #[test]
 fn a_repeat_is_not_refused_for_its_own_name() {
-    cov_mark::check!(repeat_meets_its_own_name);
+    cov_mark::check!(repeat_meets_a_healed_copy);
     for seed in [15, 44] {
         check_unlisted(Scenario::Replicate2, Rule::Dotlock, seed);
     }

@@ -16,7 +16,6 @@ use mortar_types::fop::{Lookup, Readdir};
 use mortar_types::{ChildSet, Context, Errno, Fd, Gfid, Outcome, Reply, Request};
 
 use super::{Plan, stat_of};
-use crate::change::led::is_repeat;
 use crate::read::copies::{BELIEVED_FOR, Copies};
 
 pub(crate) struct Informed {
@@ -190,21 +189,6 @@ impl Informed {
             having
         } else {
             targets
-        }
-    }
-
-    /// Turns EEXIST into a plain failure where a change that is repeated has met its own new name. The lead made that
-    /// name on some copies, which remember it, and a heal has brought it to the others since.
-    pub(crate) async fn excuse_healed(&self, request: &Request, replies: &mut Replies) {
-        let (Some((parent, name)), None) = request.made_and_removed() else { return };
-        let refusing = replies.select(|_, reply| matches!(reply, Some(Err(failure)) if failure.errno == Errno::EEXIST));
-        let made = replies.iter().find_map(|(_, reply)| gfid_in(reply.as_ref()));
-        let Some(made) = made.filter(|_| is_repeat(request) && !refusing.is_empty()) else { return };
-        let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
-        let found = self.children.broadcast(&Context::internal(Context::default().pid), refusing, &lookup.into()).await;
-        for id in refusing.iter().filter(|id| named(found[*id].as_ref()).is_some_and(|(gfid, _)| gfid == made)) {
-            cov_mark::hit!(repeat_meets_its_own_name);
-            replies[id] = Some(Err(Errno::EIO.into()));
         }
     }
 

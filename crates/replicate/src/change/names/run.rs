@@ -59,7 +59,6 @@ impl NameChanges {
         if let Some(bundle) = &mut bundle {
             bundle.note(&mut replies);
         }
-        self.informed.excuse_healed(&request, &mut replies).await;
         let know_file = match &request {
             Request::Link(link) => self.undo.take_back_if_lost(ctx, link, &mut replies).await,
             _ => None,
