@@ -298,3 +298,9 @@ fn a_sync_reports_names_that_a_removed_replica_set_has_lost() {
     cov_mark::check!(lost_names_outlive_their_replica_set);
     check([213_168]);
 }
+
+#[test]
+fn a_copy_that_has_no_layout_yet_makes_up_the_quorum() {
+    cov_mark::check!(old_layout_is_overruled);
+    check([320_341]);
+}

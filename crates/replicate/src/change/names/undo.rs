@@ -97,12 +97,15 @@ impl Undo {
     /// Makes a new name on the copies that have refused it only because they have missed a change of the directory's layout.
     /// The quorum may need them.
     pub(crate) async fn overrule_old_layouts(&self, ctx: &Context, request: &Request, replies: &mut Replies) {
-        let (refusing, made) = (with_another_layout(replies), replies.select(|_, reply| matches!(reply, Some(Ok(_)))));
+        let (other, made) = (with_another_layout(replies), replies.select(|_, reply| matches!(reply, Some(Ok(_)))));
+        // A directory that a heal has just made has no layout yet.
+        let without = replies.select(|_, reply| matches!(reply, Some(Err(failure)) if failure.errno == Errno::ENODATA));
+        let refusing = other.or(without);
         let (Some((parent, _)), false) = (request.made_and_removed().0, refusing.is_empty() || made.is_empty()) else {
             return;
         };
         let Ok(known) = Box::pin(self.copies.refresh(ctx, &self.copies.inodes.get(parent), None)).await else { return };
-        if !known.readable.metadata.and(refusing).is_empty() || known.readable.metadata.and(made).is_empty() {
+        if !known.readable.metadata.and(other).is_empty() || known.readable.metadata.and(made).is_empty() {
             return;
         }
         cov_mark::hit!(old_layout_is_overruled);
