@@ -34,12 +34,12 @@ pub fn find(outcomes: &SubvolMap<Outcome>, informed: ChildSet, quorum: Quorum) -
     if strayed.is_empty() {
         return beside_lost_copies(outcomes, witnesses, quorum);
     }
+    let having = outcomes.select(|_, outcome| *outcome == Outcome::Failed(Errno::EEXIST));
+    let quorum_has_it = quorum.is_configured() && quorum.is_met(having, outcomes.len());
     if witnesses.is_empty() {
         // Every copy has missed some name. A name that a quorum has was not removed, because a removal needs a quorum
         // too.
-        let having = outcomes.select(|_, outcome| *outcome == Outcome::Failed(Errno::EEXIST));
-        let exists = informed.is_empty() && quorum.is_configured() && quorum.is_met(having, outcomes.len());
-        return exists.then_some(InformedRefusal {
+        return (informed.is_empty() && quorum_has_it).then_some(InformedRefusal {
             errno: Errno::EEXIST,
             witnesses: having,
             strayed,
@@ -49,9 +49,9 @@ pub fn find(outcomes: &SubvolMap<Outcome>, informed: ChildSet, quorum: Quorum) -
     // If all copies that made the change are known to be wrong, those that answered must be enough to be sure of that.
     let is_clear = informed.and(strayed).is_empty() && quorum.is_met(strayed.or(witnesses), outcomes.len());
     let outvoted = quorum.is_configured() && quorum.is_met(witnesses, outcomes.len());
-    let exists = || witnesses.iter().all(|id| outcomes[id] == Outcome::Failed(Errno::EEXIST));
+    let exists = witnesses.minus(having).is_empty() && (quorum_has_it || !quorum.is_configured());
     let is_certain = is_clear || outvoted;
-    if !is_certain && (quorum.is_configured() || !exists()) {
+    if !is_certain && !exists {
         return None;
     }
     let errnos = outcomes.iter().filter(|(id, _)| witnesses[*id]).filter_map(|(_, outcome)| match outcome {
@@ -179,6 +179,12 @@ mod tests {
         let refusal = find(&vec![EXISTS, EXISTS, Done].into(), ChildSet::NONE, Quorum::Auto).unwrap();
         assert_eq!((refusal.strayed, refusal.is_certain), (set(&[0, 0, 1]), false));
         assert_eq!(find(&vec![EXISTS, NotTried, Done].into(), ChildSet::NONE, Quorum::Auto), None);
+    }
+
+    #[test]
+    fn a_name_that_a_quorum_has_exists_where_informed_copies_differ() {
+        let refusal = find(&vec![EXISTS, Done, EXISTS].into(), set(&[1, 1, 0]), Quorum::Auto).unwrap();
+        assert_eq!((refusal.errno, refusal.strayed, refusal.is_certain), (Errno::EEXIST, set(&[0, 1, 0]), false));
     }
 
     #[test]
