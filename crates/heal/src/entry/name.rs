@@ -136,11 +136,21 @@ impl NameHeal<'_> {
     async fn proven_removal(&self, found: &NameOnCopies) -> Result<Option<NamePlan>, Error> {
         let Some(removal) = removal_by_quorum(self.direction, self.outvoted, &found.seen) else { return Ok(None) };
         let (session, all) = (self.session, self.session.set.all());
+        let lacking = all.minus(removal.delete);
+        let is_majority = lacking.len() * 2 > all.len();
+        for holder in removal.delete.iter() {
+            if let NameOnChild::Present { gfid, kind: FileType::Directory } = found.seen[holder] {
+                // A majority that has removed it found it empty, so no acknowledged name is left in it.
+                if !is_majority || !self.is_removed_on(lacking, gfid).await {
+                    return Ok(None);
+                }
+                cov_mark::hit!(tombstones_prove_a_removed_directory);
+            }
+        }
         if self.outvoted != all {
             return Ok(Some(removal));
         }
-        let lacking = all.minus(removal.delete);
-        if lacking.len() * 2 <= all.len() {
+        if !is_majority {
             return Ok(None);
         }
         for child in lacking.iter() {
@@ -223,13 +233,21 @@ impl NameHeal<'_> {
         if !self.direction.is_among_equals(all) || !only_creates || holders.len() > plan.create.len() {
             return plan;
         }
-        for child in plan.create.iter() {
-            if !self.session.has_removed(child, gfid).await {
-                return plan;
-            }
+        if !self.is_removed_on(plan.create, gfid).await {
+            return plan;
         }
         cov_mark::hit!(removed_inode_does_not_return_under_another_name);
         NamePlan { delete: holders, ..NamePlan::default() }
+    }
+
+    /// Whether each of `children` remembers that it has removed the inode.
+    async fn is_removed_on(&self, children: ChildSet, gfid: Gfid) -> bool {
+        for child in children.iter() {
+            if !self.session.has_removed(child, gfid).await {
+                return false;
+            }
+        }
+        true
     }
 
     /// The plan for a name that leads to two inodes: by the set's policy, or for the newer inode where only a power cut

@@ -88,7 +88,7 @@ pub fn survivor(source: SubvolId, uneven: ChildSet, seen: &SubvolMap<NameOnChild
 /// right if some copy is not outvoted: that one has missed no acknowledged change, even if it is accused by a copy that
 /// was away when it was healed. Otherwise the caller needs proof that a quorum has seen the removal.
 ///
-/// A directory stays, because it may have been given files since that no other copy has.
+/// A directory needs further proof, because it may have been given files since that no other copy has.
 pub fn removal_by_quorum(
     direction: &EntryDecision,
     outvoted: ChildSet,
@@ -96,9 +96,7 @@ pub fn removal_by_quorum(
 ) -> Option<NamePlan> {
     let all = ChildSet::all(seen.len());
     let delete = all.filter(|child| seen[child] != NameOnChild::Absent);
-    let may_go = |child| {
-        outvoted[child] && matches!(seen[child], NameOnChild::Present { kind, .. } if kind != FileType::Directory)
-    };
+    let may_go = |child| outvoted[child] && matches!(seen[child], NameOnChild::Present { .. });
     let is_merge = matches!(*direction, EntryDecision::Merge { children, .. } if children == all);
     let is_removed = !delete.is_empty() && delete != all && delete.iter().all(may_go);
     (is_merge && is_removed).then(|| NamePlan { delete, ..NamePlan::default() })
@@ -106,7 +104,7 @@ pub fn removal_by_quorum(
 
 /// Gives a name to the inode that it has on most copies, although each copy is accused. The name's last acknowledged
 /// change has reached a majority, so a file that only the others have there was replaced, or never acknowledged. The
-/// caller needs proof that the majority has changed the name. A directory stays, as in [`removal_by_quorum`].
+/// caller needs proof that the majority has changed the name. A directory stays: it may have the only copy of files.
 pub fn replacement_by_quorum(direction: &EntryDecision, seen: &SubvolMap<NameOnChild>) -> Option<NamePlan> {
     let all = ChildSet::all(seen.len());
     let is_directory = |child| matches!(seen[child], NameOnChild::Present { kind: FileType::Directory, .. });
@@ -278,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_merge_may_remove_only_a_file_that_outvoted_copies_alone_have() {
+    fn a_merge_may_remove_only_a_name_that_outvoted_copies_alone_have() {
         let (all, absent) = (ChildSet::all(3), NameOnChild::Absent);
         let removal = |children, outvoted, seen: [NameOnChild; 3]| {
             let merge = EntryDecision::Merge { children, right: ChildSet::NONE };
@@ -286,7 +284,7 @@ mod tests {
         };
         assert_eq!(removal(all, only(0), [file(A), absent, absent]), Some(only(0)));
         assert_eq!(removal(all, only(1), [file(A), absent, absent]), None);
-        assert_eq!(removal(all, only(0), [dir(A), absent, absent]), None);
+        assert_eq!(removal(all, only(0), [dir(A), absent, absent]), Some(only(0)));
         assert_eq!(removal(all, all, [file(A); 3]), None);
         assert_eq!(removal(all, all, [file(A), absent, NameOnChild::Unknown(Errno::EIO)]), None);
         assert_eq!(removal(ChildSet::all(2), only(0), [file(A), absent, absent]), None);

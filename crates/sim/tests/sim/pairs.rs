@@ -304,3 +304,9 @@ fn a_copy_that_has_no_layout_yet_makes_up_the_quorum() {
     cov_mark::check!(old_layout_is_overruled);
     check([320_341]);
 }
+
+#[test]
+fn an_outdated_accusation_brings_no_removed_tree_back() {
+    cov_mark::check!(tombstones_prove_a_removed_directory);
+    check([404_468]);
+}
