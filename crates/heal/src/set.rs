@@ -53,6 +53,11 @@ impl ReplicaSet {
         self.arbiter == Some(child)
     }
 
+    /// Whether a child that has missed some changes may be the only one with the contents of others.
+    pub(crate) const fn sinks_may_be_ahead(&self) -> bool {
+        self.arbiter.is_some() || !self.is_witnessed && matches!(self.quorum, None | Some(1))
+    }
+
     /// The directory in the root where moved or removed inodes wait (`.glusterfs-anonymous-inode-VOLUME-ID`,
     /// `AFR_ANON_DIR_PREFIX`); hidden from clients by GlusterFS from 9 on and by Mortar.
     pub fn parking_name(&self) -> Bytes {

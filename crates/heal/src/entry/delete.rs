@@ -4,13 +4,16 @@
 //! directory will want it with its content. It waits in the parking directory (`.glusterfs-anonymous-inode-VOLUME-ID`, as
 //! in GlusterFS from 9 on).
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
 use mortar_logic::heal::name::own_name;
 use mortar_types::fop::{Lookup, Mkdir, Rename, Rmdir, Unlink};
 use mortar_types::{ChildSet, Dict, Errno, FileType, FopKind, Gfid, Iatt, SubvolId, Value, keys};
 
-use crate::Error;
+use crate::index::{self, Index};
 use crate::set::Session;
+use crate::{Error, listing};
 
 /// Remove the whole tree (`GF_RMDIR` flag: the brick moves it to its landfill).
 const RMDIR_WHOLE_TREE: i32 = 1;
@@ -67,6 +70,9 @@ pub(super) async fn unlink_spare(
 
 async fn remove(session: &Session<'_>, dir: Gfid, name: &Bytes, victim: Victim, sink: SubvolId) -> Result<(), Error> {
     let gone = if victim.kind == FileType::Directory {
+        if victim.with_contents {
+            Box::pin(park_moved_out(session, victim.gfid, sink)).await?;
+        }
         let flags = if victim.with_contents { RMDIR_WHOLE_TREE } else { 0 };
         let request = Rmdir { parent: dir, flags, name: name.clone(), xdata: Some(internal()) };
         session.must(sink, request).await.map(|_| ())
@@ -74,6 +80,34 @@ async fn remove(session: &Session<'_>, dir: Gfid, name: &Bytes, victim: Victim, 
         unlink(session, dir, name, sink).await
     };
     ignore_missing(gone)
+}
+
+/// Before a tree is removed on `sink`: parks what was moved out of it, if `sink` may have the only good copy. It may have
+/// taken a write alone before it missed the move. Otherwise the new names are healed from the others, and the tree need
+/// not be walked.
+async fn park_moved_out(session: &Session<'_>, tree: Gfid, sink: SubvolId) -> Result<(), Error> {
+    if tree.is_null() || !session.set.sinks_may_be_ahead() {
+        return Ok(());
+    }
+    let accusing: HashSet<Gfid> = index::entries(session, sink, Index::Xattrop).await?.into_iter().collect();
+    let (others, mut dirs) = (session.there.minus(ChildSet::only(sink)), vec![tree]);
+    while let Some(dir) = dirs.pop().filter(|_| !accusing.is_empty()) {
+        let mut entries = Vec::new();
+        listing::with_attributes(session, sink, dir, None, |listed| {
+            if listed.stat.is_dir() && !listed.stat.gfid.is_null() || accusing.contains(&listed.stat.gfid) {
+                entries.push((listed.entry.name, listed.stat));
+            }
+        })
+        .await?;
+        for (name, stat) in entries {
+            if lives_on(session, stat.gfid, others).await?.is_some() {
+                park(session, dir, &name, stat.gfid, sink).await?;
+            } else if stat.is_dir() {
+                dirs.push(stat.gfid);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Renames a directory that loses its name to another inode to `NAME.GFID`, so that people find its contents.
@@ -164,12 +198,8 @@ pub(super) async fn unpark(session: &Session<'_>, gfid: Gfid, child: SubvolId) -
 /// Removes a parked inode for good, with everything below it.
 pub(crate) async fn throw_away_parked(session: &Session<'_>, child: SubvolId, gfid: Gfid) -> Result<(), Error> {
     let Some(stat) = session.exists(child, gfid).await? else { return Ok(()) };
-    let (parent, name) = (session.set.parking_gfid(), parked_name(gfid));
-    if stat.is_dir() {
-        let request = Rmdir { parent, flags: RMDIR_WHOLE_TREE, name, xdata: Some(internal()) };
-        return ignore_missing(session.must(child, request).await.map(|_| ()));
-    }
-    ignore_missing(unlink(session, parent, &name, child).await)
+    let victim = Victim { gfid, kind: stat.file_type().unwrap_or(FileType::Regular), with_contents: true };
+    remove(session, session.set.parking_gfid(), &parked_name(gfid), victim, child).await
 }
 
 /// Makes the child's parking directory. Returns whether it was missing.

@@ -178,3 +178,35 @@ async fn a_full_heal_does_not_wait_either() {
     assert_eq!(full_sweep(&cluster.set(), &Progress::default()).await.unwrap().left, []);
     assert_eq!(visible(&cluster.bricks[0].root), visible(&cluster.bricks[1].root));
 }
+
+/// Each brick has missed something else, so the one that still has the removed directory has the file's only good copy.
+#[tokio::test]
+async fn a_removed_directory_does_not_take_along_what_was_moved_out_of_it() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    let files = Files(&cluster.client.top);
+    for dir in ["from", "from/d", "from/d/e", "from/d/e/sub", "to"] {
+        files.mkdir(dir).await.unwrap();
+    }
+    files.create("from/d/e/sub/f", b"old").await.unwrap();
+    let from = files.stat("from").await.unwrap().gfid;
+    cluster.client.replicate.quiesce().await;
+    cluster.down(1);
+    files.write_at("from/d/e/sub/f", 0, b"new").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.up(1);
+    cluster.down(0);
+    files.rename("from/d/e/sub", "to/sub").await.unwrap();
+    files.rmdir("from/d/e").await.unwrap();
+    files.rmdir("from/d").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.up(0);
+    mortar_heal::inode::heal(&cluster.set(), from, mortar_heal::entry::Scope::Changed).await.unwrap();
+    let thrown_away = visible(&cluster.bricks[0].root.join(".glusterfs/landfill"));
+    assert!(!thrown_away.keys().any(|path| path.ends_with("/f")), "{thrown_away:?}");
+    heal(&cluster).await;
+    assert_healed(&cluster);
+    assert_eq!(files.read("to/sub/f").await.unwrap(), "new");
+}
