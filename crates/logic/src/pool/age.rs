@@ -57,7 +57,7 @@ impl Record {
         is_news
     }
 
-    fn remembers(&self, brick: &str) -> u64 {
+    pub fn remembers(&self, brick: &str) -> u64 {
         self.others.get(brick).copied().unwrap_or(0)
     }
 }

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::age::Record;
+
 /// What the disk of a brick says about its replica set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Testimony {
@@ -20,6 +22,9 @@ pub struct Testimony {
     /// The ids of the bricks that it doubts meanwhile ([`crate::replicate::doubts`]). Empty from older programs.
     #[serde(default)]
     pub doubts: Vec<String>,
+    /// `None` if the brick has no record, and from older programs.
+    #[serde(default)]
+    pub ages: Option<Record>,
 }
 
 /// The ids of the bricks that may lack a change which another one of them has: those that are accused or cannot be read.
@@ -49,6 +54,8 @@ pub enum Shortfall {
     OutOfService,
     Unreadable,
     BeingFilled,
+    /// Its disk was restored or rolled back, which no mark shows.
+    SetBack,
     Accused {
         by: usize,
         example: Option<String>,
@@ -76,6 +83,10 @@ impl SetMember {
         let Some(own) = &self.testimony else { return Some(Shortfall::Unreadable) };
         if own.is_being_filled {
             return Some(Shortfall::BeingFilled);
+        }
+        let mut ages = set.iter().filter_map(|other| other.testimony.as_ref()?.ages.as_ref());
+        if own.ages.as_ref().is_some_and(|own| ages.any(|theirs| theirs.remembers(&own.brick) > own.age)) {
+            return Some(Shortfall::SetBack);
         }
         let mut accusers = set.iter().enumerate().filter(|(_, other)| !other.keeps_data() || other.is_out_of_service);
         let accused = accusers.find_map(|(by, other)| {
@@ -204,6 +215,19 @@ mod tests {
         assert_eq!(shortfalls(&set(&[&[1], &[], &[1]])), []);
         assert_eq!(shortfalls(&set(&[&[], &[2], &[1]])), []);
         assert_eq!(shortfalls(&set(&[&[1, 2], &[], &[]])).len(), 2);
+    }
+
+    #[test]
+    fn a_restored_disk_does_not_stand_in_for_the_leaving_one() {
+        for (age, found) in [(7, vec![]), (6, vec![(1, Shortfall::SetBack)])] {
+            let mut set = set(&[&[], &[]]);
+            let mut leaving = Record::new(Uuid::nil(), "0");
+            leaving.hear("1", 7);
+            for (brick, ages) in set.iter_mut().zip([leaving, Record { age, ..Record::new(Uuid::nil(), "1") }]) {
+                brick.testimony.get_or_insert_default().ages = Some(ages);
+            }
+            assert_eq!(shortfalls(&set), found);
+        }
     }
 
     #[test]

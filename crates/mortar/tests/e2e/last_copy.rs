@@ -415,3 +415,25 @@ fn a_removed_file_that_is_still_written_is_healed() {
         Ok(writer.wait().map(drop)?)
     });
 }
+
+#[test]
+fn a_restored_brick_does_not_pass_for_a_good_copy() {
+    run("a_restored_brick_does_not_pass_for_a_good_copy", || {
+        let lab = started("replica 2 @a @b")?;
+        let gfs1 = lab.host("gfs1");
+        in_fresh_mount(&lab, "echo old > mail")?;
+        volume(&lab, "stop imap0")?;
+        gfs1.ok("cp -a /srv/gfs/b /srv/gfs/backup")?;
+        volume(&lab, "start imap0")?;
+        in_fresh_mount(&lab, "echo new > mail")?;
+        volume(&lab, "reset-brick imap0 @a start")?;
+        volume(&lab, "stop imap0")?;
+        gfs1.ok("rm -r /srv/gfs/b && mv /srv/gfs/backup /srv/gfs/b")?;
+        refused(volume(&lab, "remove-brick imap0 replica 1 @a force"), "b was set back")?;
+        // No brick can start, which the command may report.
+        drop(volume(&lab, "start imap0"));
+        refused(volume(&lab, "reset-brick imap0 @a @a commit force"), "only good copy")?;
+        volume(&lab, "reset-brick imap0 @a stop")?;
+        soon(gfs1, "grep new /srv/gfs/b/mail")
+    });
+}

@@ -123,7 +123,11 @@ impl Departure<'_> {
     }
 
     async fn check_set(&self, node: &Node, set: &[Brick]) -> Result<Option<String>, Error> {
-        let members = self.read_set(node, set).await;
+        let mut members = self.read_set(node, set).await;
+        if shortfalls(&members).iter().any(|(_, why)| *why == Shortfall::SetBack) {
+            // An age may have risen between the reads of two bricks.
+            members = self.read_set(node, set).await;
+        }
         let leaving: Vec<String> = set.iter().filter(|brick| self.leaves(brick)).map(named).collect();
         let (leaving, volume) = (leaving.join(" and "), &self.volume.name);
         let reasons: Vec<String> = shortfalls(&members).iter().map(|(at, why)| in_words(set, *at, why)).collect();
@@ -198,6 +202,7 @@ fn in_words(set: &[Brick], at: usize, shortfall: &Shortfall) -> String {
         Shortfall::OutOfService => format!("{brick} is out of service"),
         Shortfall::Unreadable => format!("{brick} cannot be read"),
         Shortfall::BeingFilled => format!("{brick} is still being filled"),
+        Shortfall::SetBack => format!("the disk of {brick} was set back to an older state"),
         Shortfall::Accused { example: Some(path), .. } => format!("{brick} has missed changes, such as one of {path}"),
         Shortfall::Accused { by, .. } => format!("{brick} has missed changes, as {} has recorded", named(&set[*by])),
         Shortfall::Unchecked { by } => format!("{} has too many pending heals to check {brick}", named(&set[*by])),

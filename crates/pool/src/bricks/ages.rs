@@ -183,22 +183,24 @@ fn parse(text: &[u8]) -> Result<Option<Record>, String> {
     Ok(serde_json::from_slice(text).ok())
 }
 
-/// Records a brick's age on this node's bricks of the same replica set, and returns their records.
+/// Records a brick's age on this node's bricks of the same replica set, and returns their records. A brick that is out
+/// of service is not written, and answers only to tell that the asker was set back.
 pub(crate) async fn meet(ages: &Arc<Ages>, request: &Meet) -> Vec<Other> {
     let node = &ages.node;
     let view = node.view();
     let Some(volume) = view.state.volumes.get(&request.volume) else { return Vec::new() };
     let Some(index) = volume.bricks.iter().position(|brick| brick.brick_id == request.brick) else { return Vec::new() };
     let asker = LocalBrick { volume: volume.clone(), index, path: PathBuf::new() };
-    let own = asker.others().filter(|other| volume.bricks[*other].node == node.uuid() && !volume.bricks[*other].reset);
+    let own = asker.others().filter(|other| volume.bricks[*other].node == node.uuid());
     let heard = own.map(|index| async move {
         let own = LocalBrick { index, path: volume.bricks[index].path.clone().into(), volume: volume.clone() };
         if volume_id_of(&own.path) != Some(volume.id) {
             return None;
         }
-        let (brick, age) = (request.brick.clone(), request.age);
-        let record = own.change(ages, move |record| record.hear(&brick, age)).await.ok()?;
-        Some(Other { record, is_whole: brick_state::is_whole(&own.path) })
+        let (brick, age, serves) = (request.brick.clone(), request.age, !volume.bricks[index].reset);
+        let record = own.change(ages, move |record| serves && record.hear(&brick, age)).await.ok()?;
+        let answers = serves || record.remembers(&request.brick) > age;
+        answers.then(|| Other { record, is_whole: brick_state::is_whole(&own.path) })
     });
     join_all(heard).await.into_iter().flatten().collect()
 }

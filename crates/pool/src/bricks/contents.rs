@@ -28,7 +28,8 @@ const SAMPLE_FILES: usize = 1000;
 pub(crate) fn testimony(brick: &Path, suspects: &[String]) -> io::Result<Testimony> {
     let is_being_filled = !brick_state::is_whole(brick);
     let doubts = if is_being_filled { brick_state::doubts(brick)? } else { Vec::new() };
-    let mut found = Testimony { is_being_filled, doubts, ..Testimony::default() };
+    let ages = std::fs::read(brick_state::age_file(brick)).ok().and_then(|text| serde_json::from_slice(&text).ok());
+    let mut found = Testimony { is_being_filled, doubts, ages, ..Testimony::default() };
     let begun = Instant::now();
     for inode in indexed(brick)? {
         if found.accused.len() == suspects.len() {
