@@ -188,12 +188,29 @@ impl Maker<'_> {
         };
         let request =
             Rename { old_parent, new_parent: self.dir, old_name, new_name: self.name.clone(), xdata: Some(internal()) };
-        match self.session.call(sink, request).await {
-            Ok(_) => Ok(()),
+        match self.session.call(sink, request.clone()).await {
+            Ok(_) => self.undo_if_crossed(sink, request).await,
             // The new parent is still inside this directory on the sink. The directories in between must move first.
             Err(failure) if failure.errno == Errno::EINVAL => Err(Error::WaitsForMove(sink)),
             Err(failure) => Err(Error::fop(sink, FopKind::Rename, failure.errno)),
         }
+    }
+
+    /// Takes a directory's move back if the heal of its former parent has moved the model the other way: the copies would
+    /// swap places, and both heals would clear their marks. Both look after their move, so the later one sees it.
+    async fn undo_if_crossed(&self, sink: SubvolId, moved: Rename) -> Result<(), Error> {
+        if !self.model.stat.is_dir() || [self.dir, self.session.set.parking_gfid()].contains(&moved.old_parent) {
+            return Ok(());
+        }
+        let lookup = Lookup { gfid: Gfid::NULL, parent: self.dir, flags: 0, name: self.name.clone(), xdata: None };
+        match self.session.must(self.from, lookup).await {
+            Err(Error::Fop { errno: Errno::ENOENT, .. }) => {}
+            found => return found.map(drop),
+        }
+        let Rename { old_parent: new_parent, old_name: new_name, new_parent: old_parent, new_name: old_name, xdata } =
+            moved;
+        self.session.must(sink, Rename { old_parent, new_parent, old_name, new_name, xdata }).await?;
+        Err(Error::WaitsForMove(sink))
     }
 
     /// Makes the inode with the good copy's mode and change time, which then need no heal. The owner is set later,

@@ -331,3 +331,34 @@ async fn a_half_made_rename_between_directories_leaves_a_name() {
         assert!(first == second && first.contains(&true), "x{inside}, {replaces}, {order:?}: {first:?} {second:?}");
     }
 }
+
+/// The heal of the new parent runs between any two requests that the heal of the old one sends to the copy with the rename.
+#[tokio::test]
+async fn two_heals_do_not_move_a_directory_in_opposite_directions() {
+    if !crate::can_run() {
+        return;
+    }
+    for fops in 0.. {
+        let cluster = Cluster::new(2);
+        let files = Files(&cluster.client.top);
+        for dir in ["from", "to", "from/x"] {
+            files.mkdir(dir).await.unwrap();
+        }
+        let (from, to) = (files.stat("from").await.unwrap().gfid, files.stat("to").await.unwrap().gfid);
+        cluster.client.replicate.quiesce().await;
+        let one_copy: Arc<dyn Fops> = Utime::new("one".to_owned(), false, cluster.bricks[1].connect());
+        Files(&one_copy).rename("from/x", "to/x").await.unwrap();
+        let other = cluster.set_over(&[0, 1].map(|at| cluster.bricks[at].connect()));
+        let (met, mut has_met) = tokio::sync::oneshot::channel();
+        cluster.healer[1].interpose(fops, async move {
+            mortar_heal::entry::heal_name(&mortar_heal::Session::new(&other), to, &"x".into()).await.unwrap();
+            met.send(()).unwrap();
+        });
+        let _ = mortar_heal::entry::heal_name(&mortar_heal::Session::new(&cluster.set()), from, &"x".into()).await;
+        let places = [0, 1].map(|at| ["from/x", "to/x"].map(|path| cluster.bricks[at].root.join(path).exists()));
+        assert!(places[0] == places[1] && places[0].contains(&true), "after {fops} requests: {places:?}");
+        if has_met.try_recv().is_err() {
+            break;
+        }
+    }
+}
