@@ -70,13 +70,22 @@ impl CopyStates {
         Matrix::new(slot, &self.answers.map(|_, answer| answer.as_ref().ok().map(|look| look.counters.clone())))
     }
 
+    /// Whether a third copy of the file with these `parts` still waits for its contents, and has no version of its own.
+    pub(crate) fn is_unfilled(parts: &[&Self], child: SubvolId) -> bool {
+        let waits = |part: &&Self| {
+            let is_empty = part.answers.len() > 2 && part.get(child).is_some_and(|look| look.stat.size == 0);
+            is_empty && part.matrix(Slot::Data).accusers(child) > 0
+        };
+        parts.iter().any(waits) && !parts.iter().any(|part| part.matrix(Slot::Data).accuses_any(child))
+    }
+
     pub fn copies(&self, arbiter: Option<SubvolId>) -> SubvolMap<Option<data::Copy>> {
         self.answers.map(|child, answer| {
             answer.as_ref().ok().map(|look| data::Copy {
                 size: look.stat.size,
                 mtime: look.stat.mtime,
                 ctime: look.stat.ctime,
-                is_arbiter: arbiter == Some(child),
+                lacks_contents: arbiter == Some(child) || Self::is_unfilled(&[self], child),
             })
         })
     }

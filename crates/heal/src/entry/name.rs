@@ -264,8 +264,8 @@ impl NameHeal<'_> {
         for (child, seen) in seen.iter() {
             let NameOnChild::Present { gfid, .. } = *seen else { continue };
             let reply = self.session.call(child, nameless(gfid, None)).await.ok()?;
-            let (size, is_arbiter) = (reply.stat.size, self.session.set.is_arbiter(child));
-            copies[child] = Some(Copy { size, mtime: reply.stat.mtime, ctime: reply.stat.ctime, is_arbiter });
+            let (size, lacks_contents) = (reply.stat.size, self.session.set.is_arbiter(child));
+            copies[child] = Some(Copy { size, mtime: reply.stat.mtime, ctime: reply.stat.ctime, lacks_contents });
         }
         let plan = if by_policy { settle(seen, &copies, policy) } else { None };
         match plan.or_else(|| settle_undone(self.direction, seen, &copies)) {

@@ -45,6 +45,8 @@ pub enum Failure {
     NoBiggerFile,
     #[error("No difference in mtime")]
     NoDifferenceInMtime,
+    #[error("That brick does not have the file's contents; name another one")]
+    NoContents,
     #[error("'bigger-file' not a valid option for directories")]
     NotForDirectories,
     #[error("Pieces in {0} are still in split-brain; repeat with source-brick and a brick of that replica set")]
@@ -157,7 +159,13 @@ async fn refusal(
     if is_directory {
         return None;
     }
-    tie(rule, &looks.copies(session.set.arbiter))
+    let copies = looks.copies(session.set.arbiter);
+    without_contents(rule, &copies).filter(|_| session.is_content_split(looks)).or_else(|| tie(rule, &copies))
+}
+
+fn without_contents(rule: Resolve, copies: &SubvolMap<Option<Copy>>) -> Option<Failure> {
+    let Resolve::Child(chosen) = rule else { return None };
+    copies[chosen]?.lacks_contents.then_some(Failure::NoContents)
 }
 
 async fn is_split(session: &Session<'_>, gfid: Gfid) -> bool {
@@ -169,7 +177,7 @@ async fn is_split(session: &Session<'_>, gfid: Gfid) -> bool {
 
 /// Why the rule prefers none of these copies. `None` if it does.
 fn tie(rule: Resolve, copies: &SubvolMap<Option<Copy>>) -> Option<Failure> {
-    let copies: Vec<_> = copies.iter().filter_map(|(_, copy)| *copy).filter(|copy| !copy.is_arbiter).collect();
+    let copies: Vec<_> = copies.iter().filter_map(|(_, copy)| *copy).filter(|copy| !copy.lacks_contents).collect();
     let largest = copies.iter().map(|copy| copy.size).max();
     match rule {
         Resolve::Size if copies.iter().filter(|copy| Some(copy.size) == largest).count() != 1 => {

@@ -20,7 +20,7 @@ use mortar_logic::shard::{self, Form, PIECES};
 use mortar_types::fop::Unlink;
 use mortar_types::{ChildSet, Errno, FileType, Gfid, SubvolId, SubvolMap};
 
-use super::{Failure, PathTarget, Settled, Target, find, heal, is_split, settle_name, tie};
+use super::{Failure, PathTarget, Settled, Target, find, heal, is_split, settle_name, tie, without_contents};
 use crate::entry::{self, seen};
 use crate::look::{CopyState, CopyStates};
 use crate::set::{ReplicaSet, Session};
@@ -243,11 +243,11 @@ fn choose(set: &ReplicaSet, parts: &[&CopyStates]) -> Result<SubvolId, Failure> 
             size: own().map(whole_size).max()?,
             mtime: own().map(|look| look.stat.mtime).max()?,
             ctime: own().map(|look| look.stat.ctime).max()?,
-            is_arbiter: set.is_arbiter(child),
+            lacks_contents: set.is_arbiter(child) || CopyStates::is_unfilled(parts, child),
         })
     });
-    tie(set.policy, &copies).map_or(Ok(()), Err)?;
-    let candidates = set.all().filter(|child| copies[child].is_some_and(|copy| !copy.is_arbiter));
+    without_contents(set.policy, &copies).or_else(|| tie(set.policy, &copies)).map_or(Ok(()), Err)?;
+    let candidates = set.all().filter(|child| copies[child].is_some_and(|copy| !copy.lacks_contents));
     let winner = set.policy.winner(candidates, &|child| copies[child].unwrap_or_default());
     winner.ok_or_else(|| Failure::PiecesLeft(set.name.clone()))
 }

@@ -57,6 +57,15 @@ impl Plan {
         };
         // The times are copied once, so everything must come from one copy.
         let disagree = content.zip(attributes).is_some_and(|((one, _), (other, _))| one != other);
+        // Each copy was read as soon as its own lock was granted. Another heal may have accused a copy after the others
+        // were read, and then made it. It is empty, and looks like the one that has missed nothing.
+        let may_be_new = |slot, part: Option<(SubvolId, ChildSet)>| {
+            let marks = looks.matrix(slot);
+            part.is_some_and(|(source, _)| marks.is_pending() && !marks.accuses_any(source))
+        };
+        if may_be_new(Slot::Data, content) || may_be_new(Slot::Metadata, attributes) {
+            return None;
+        }
         if content.is_some_and(is_unfit) || disagree {
             return None;
         }

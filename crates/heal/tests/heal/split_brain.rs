@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mortar_fakes::local::{DirectoryBrick, VOLUME_ID};
+use mortar_heal::entry::heal_name;
 use mortar_heal::info::{Pending, info};
 use mortar_heal::resolve::{Failure, Target, settle, settle_all};
 use mortar_heal::sweep::{Progress, full_sweep, index_sweep};
-use mortar_heal::{Error, ReplicaSet, SplitBrain};
+use mortar_heal::{Error, Healable as _, ReplicaSet, Session, SplitBrain};
 use mortar_logic::heal::Resolve;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_set::SetLayer as _;
@@ -569,4 +571,59 @@ async fn the_heal_of_attributes_does_not_hide_which_contents_are_newer() {
         assert_eq!(content(&cluster, "sb")[0], b"NEWmon");
         assert_healed(&cluster);
     }
+}
+
+/// Two copies of `sb` in split-brain, and a third brick that has just joined.
+async fn split_beside_a_new_brick() -> Cluster {
+    let two = diverge(
+        async |f| f.create("sb", b"old").await,
+        async |f| f.write_at("sb", 0, b"one").await,
+        async |f| f.write_at("sb", 0, b"two").await,
+    )
+    .await;
+    let old = (0..2).map(|at| DirectoryBrick::open(&two.bricks[at].root, at, VOLUME_ID));
+    let three = Cluster::over("v", VOLUME_ID, old.chain([DirectoryBrick::new(2)]).collect()).keeping(two);
+    three.accuse(0, 2).await;
+    three
+}
+
+async fn make_empty_copy(set: ReplicaSet) {
+    assert!(heal_name(&Session::new(&set), Gfid::ROOT, &"sb".into()).await.unwrap().changed);
+}
+
+fn versions(cluster: &Cluster) -> Vec<String> {
+    cluster.bricks.iter().map(|brick| std::fs::read_to_string(brick.root.join("sb")).unwrap()).collect()
+}
+
+#[tokio::test]
+async fn an_empty_copy_that_is_made_during_a_heal_is_not_its_source() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = split_beside_a_new_brick().await;
+    let gfid = Gfid(xattr(&cluster.bricks[0].root.join("sb"), keys::XATTR_GFID).unwrap().try_into().unwrap());
+    cluster.healer.iter().for_each(|connection| connection.take_compounds());
+    let other = cluster.set_over(&cluster.bricks.iter().map(DirectoryBrick::connect).collect::<Vec<_>>());
+    cluster.healer[2].interpose(0, async move {
+        // The old copies are read meanwhile.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        make_empty_copy(other).await;
+    });
+    ReplicaSet { quorum: None, ..cluster.set() }.heal_batch(&[gfid]).await;
+    assert_eq!(versions(&cluster), ["one", "two", ""]);
+}
+
+#[tokio::test]
+async fn the_empty_copy_of_a_new_brick_cannot_be_chosen() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = split_beside_a_new_brick().await;
+    make_empty_copy(cluster.set()).await;
+    let (set, target) = (ReplicaSet { quorum: None, ..cluster.set() }, Target::Path("/sb".into()));
+    let chosen = settle(&set, &target, Resolve::Child(SubvolId(2))).await.unwrap();
+    assert_eq!(chosen.outcome, Err(Failure::NoContents));
+    assert_eq!(versions(&cluster), ["one", "two", ""]);
+    assert_eq!(settle(&set, &target, Resolve::Mtime).await.unwrap().outcome, Ok(()));
+    assert_eq!(versions(&cluster), ["two"; 3]);
 }

@@ -10,9 +10,9 @@ pub struct Copy {
     pub size: u64,
     pub mtime: Timespec,
     pub ctime: Timespec,
-    /// The child keeps names and attributes but no content. Its size of 0 means nothing, and no copy can be healed from
+    /// An arbiter's copy, or one that a heal has only made. Its size of 0 means nothing, and no copy can be healed from
     /// it.
-    pub is_arbiter: bool,
+    pub lacks_contents: bool,
 }
 
 /// What to do about a file's content.
@@ -54,10 +54,10 @@ pub fn decide(
     if sources.is_empty() || accused == locked {
         return settle(locked, is_empty_everywhere, &copy, resolve);
     }
-    let mut with_content = sources.filter(|child| !copy(child).is_arbiter);
+    let mut with_content = sources.filter(|child| !copy(child).lacks_contents);
     if with_content.is_empty() {
         // The arbiter has seen everything. It knows which copies have the contents of what was acknowledged.
-        with_content = direction.acknowledged.and(locked).filter(|child| !copy(child).is_arbiter);
+        with_content = direction.acknowledged.and(locked).filter(|child| !copy(child).lacks_contents);
         sources = sources.or(with_content);
     }
     let Some(first) = with_content.first() else {
@@ -75,12 +75,12 @@ pub fn decide(
         let newest = best_informed.with_max(|child| copy(child).ctime);
         sources = newest.first().map_or(ChildSet::NONE, ChildSet::only);
     }
-    let source = sources.filter(|child| !copy(child).is_arbiter).first().unwrap_or(first);
+    let source = sources.filter(|child| !copy(child).lacks_contents).first().unwrap_or(first);
     assert!(
-        !accused.contains(source) || direction.sources.and(locked).iter().all(|child| copy(child).is_arbiter),
+        !accused.contains(source) || direction.sources.and(locked).iter().all(|child| copy(child).lacks_contents),
         "an accused copy is the source only when no unaccused copy has contents"
     );
-    assert!(!copy(source).is_arbiter, "contents are never taken from an arbiter");
+    assert!(!copy(source).lacks_contents, "contents are never taken from an arbiter");
     plan(source, sources, locked, false)
 }
 
@@ -99,7 +99,7 @@ fn settle(
     copy: &dyn Fn(SubvolId) -> Copy,
     resolve: Resolve,
 ) -> DataDecision {
-    let with_content = locked.filter(|child| !copy(child).is_arbiter);
+    let with_content = locked.filter(|child| !copy(child).lacks_contents);
     let winner = if is_empty_everywhere { locked.first() } else { resolve.winner(with_content, copy) };
     match winner {
         Some(source) => plan(source, ChildSet::only(source), locked, true),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     fn arbiter() -> Option<Copy> {
-        Some(Copy { is_arbiter: true, ..Copy::default() })
+        Some(Copy { lacks_contents: true, ..Copy::default() })
     }
 
     fn set(children: &[usize]) -> ChildSet {

@@ -57,7 +57,7 @@ impl Matrix {
 
     /// Whether any child accuses any child.
     pub fn is_pending(&self) -> bool {
-        self.counts.iter().any(|(_, row)| row.iter().any(|(_, count)| *count != 0))
+        self.children().iter().any(|witness| self.accuses_any(witness))
     }
 
     pub fn dirty_max(&self) -> u32 {
@@ -80,6 +80,10 @@ impl Matrix {
         };
         there.iter().any(|witness| self.dirty(witness) != 0 || among(witness))
             || !self.children().minus(there).iter().all(is_shared)
+    }
+
+    pub fn accuses_any(&self, witness: SubvolId) -> bool {
+        self.counts[witness].iter().any(|(_, count)| *count != 0)
     }
 
     /// The children that accuse themselves: they saw an operation fail on their own side.

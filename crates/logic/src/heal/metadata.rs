@@ -160,7 +160,7 @@ fn settle(locked: ChildSet, copies: &SubvolMap<Option<Attributes>>, resolve: Res
             size: copy.size,
             mtime: copy.mtime,
             ctime: copy.ctime,
-            is_arbiter: false,
+            lacks_contents: false,
         })
     };
     let winner = match (equal, is_dir) {

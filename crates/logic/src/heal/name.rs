@@ -219,7 +219,7 @@ fn choose(seen: &SubvolMap<NameOnChild>, copies: &SubvolMap<Option<Copy>>, resol
     let copy = |child: SubvolId| copies[child].unwrap_or_default();
     let all = ChildSet::all(seen.len());
     let present = all.filter(|child| matches!(seen[child], NameOnChild::Present { .. }) && copies[child].is_some());
-    let with_content = present.filter(|child| !copy(child).is_arbiter);
+    let with_content = present.filter(|child| !copy(child).lacks_contents);
     let winner = resolve.winner(with_content, &copy)?;
     let NameOnChild::Present { gfid, .. } = seen[winner] else { return None };
     if gfid.is_null() || all.iter().any(|child| matches!(seen[child], NameOnChild::Unknown(_))) {
@@ -431,7 +431,7 @@ mod tests {
     fn the_copies_that_agree_with_the_winner_stay_and_the_arbiter_is_no_winner() {
         let seen = vec![file(A), file(B), file(B)].into();
         let mut copies = sized(&[5, 7, 9]);
-        copies[SubvolId(2)] = Some(Copy { size: 9, is_arbiter: true, ..Copy::default() });
+        copies[SubvolId(2)] = Some(Copy { size: 9, lacks_contents: true, ..Copy::default() });
         let plan = settle(&seen, &copies, Resolve::Size).unwrap();
         assert_eq!((plan.delete, plan.create, plan.from), (only(0), only(0), Some(SubvolId(1))));
     }

@@ -211,7 +211,7 @@ fn a_killed_data_brick_is_healed_from_the_other_one_with_the_arbiter_as_witness(
     }
     let (matrix, ..) = fixture.directions(0, "d/hl", Slot::Data);
     let direction = find_direction(Slot::Data, &matrix, matrix.children(), Some(2));
-    let copy = |size, is_arbiter| Some(Copy { size, is_arbiter, ..Copy::default() });
+    let copy = |size, lacks_contents| Some(Copy { size, lacks_contents, ..Copy::default() });
     let copies = vec![copy(8, false), copy(3, false), copy(0, true)].into();
     let data::DataDecision::Heal(plan) = data::decide(&direction, matrix.children(), &copies, Resolve::Leave) else {
         panic!("must heal")

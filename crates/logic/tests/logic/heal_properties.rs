@@ -21,7 +21,7 @@ fn matrices() -> impl Strategy<Value = Matrix> {
 fn copies(count: usize) -> impl Strategy<Value = Vec<Option<Copy>>> {
     let copy = (0u64..3, 0i64..3).prop_map(|(size, sec)| {
         let time = Timespec::new(sec, 0);
-        Some(Copy { size, mtime: time, ctime: time, is_arbiter: false })
+        Some(Copy { size, mtime: time, ctime: time, lacks_contents: false })
     });
     vec(copy, count)
 }

@@ -199,7 +199,7 @@ fn outcome(name: String, directory: bool, failure: Option<Failure>) -> Settled {
         kind: match failure {
             Failure::Lookup(_) => SettleFailureKind::Lookup,
             Failure::NotInSplitBrain => SettleFailureKind::NotInSplitBrain,
-            Failure::NoBiggerFile | Failure::NoDifferenceInMtime | Failure::NotForDirectories => {
+            Failure::NoBiggerFile | Failure::NoContents | Failure::NoDifferenceInMtime | Failure::NotForDirectories => {
                 SettleFailureKind::NoChoice
             }
             Failure::Heal(_) | Failure::PiecesLeft(_) => SettleFailureKind::Failed,
