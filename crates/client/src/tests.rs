@@ -258,6 +258,20 @@ async fn an_open_whose_caller_left_is_closed_again() {
 }
 
 #[tokio::test]
+async fn a_file_that_is_opened_late_for_a_caller_that_left_is_closed_with_its_fd() {
+    let mut lab = Lab::new();
+    let (client, _sink) = lab.connected().await;
+    let fd = open_to_append(&client).await;
+    restart_without_files(&mut lab, &client).await;
+    lab.brick.hold_opens.store(true, Ordering::SeqCst);
+    assert!(tokio::time::timeout(Duration::from_millis(10), call(&client, write(fd, b"x"))).await.is_err());
+    lab.brick.hold_opens.store(false, Ordering::SeqCst);
+    eventually(|| lab.brick.open_fds.load(Ordering::SeqCst) == 1).await;
+    call(&client, Release { gfid: FILE, fd, xdata: None }).await.unwrap();
+    eventually(|| lab.brick.open_fds.load(Ordering::SeqCst) == 0).await;
+}
+
+#[tokio::test]
 async fn calls_under_way_fail_when_the_brick_dies() {
     let lab = Lab::new();
     let (client, sink) = lab.connected().await;

@@ -21,7 +21,7 @@ impl Shared {
     /// Opens the files of a request that could not be reopened when the connection began. Fails only if the request
     /// cannot do without them: a lock needs an open file, and through the anonymous fd the brick would write at the
     /// caller's offset instead of appending.
-    pub(super) async fn open_for(&self, link: &Link, request: &mut Request) -> Outcome<()> {
+    pub(super) async fn open_for(self: &Arc<Self>, link: &Arc<Link>, request: &mut Request) -> Outcome<()> {
         let kind = request.kind();
         for (&mut fd, _) in request.fds_mut().into_iter().flatten().filter(|(fd, _)| !fd.is_anonymous()) {
             let (file, appends) = {
@@ -34,7 +34,9 @@ impl Shared {
                 }
                 (file, appends)
             };
-            if let Err(failure) = self.open_late(link, fd, file).await
+            // A read is dropped when another copy answers first. The task makes sure that the brick's fd is recorded.
+            let opening = tokio::spawn(Arc::clone(self).open_late(Arc::clone(link), fd, file));
+            if let Err(failure) = opening.await.unwrap_or(Err(Errno::EIO.into()))
                 && (appends || kind == FopKind::Lk)
             {
                 return Err(failure);
@@ -44,11 +46,11 @@ impl Shared {
     }
 
     /// Opens a file on a connection that is in use.
-    async fn open_late(&self, link: &Link, fd: Fd, file: OpenFile) -> Outcome<()> {
-        let wire = open_on_wire(link, file).await?;
+    async fn open_late(self: Arc<Self>, link: Arc<Link>, fd: Fd, file: OpenFile) -> Outcome<()> {
+        let wire = open_on_wire(&link, file).await?;
         let is_used = self.fds.lock().opened_late(fd, link.generation, wire);
         if !is_used {
-            close_on_wire(link, file, wire).await;
+            close_on_wire(&link, file, wire).await;
         }
         Ok(())
     }

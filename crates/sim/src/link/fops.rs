@@ -37,11 +37,11 @@ impl Link {
     async fn open_for(self: &Arc<Self>, fd: Fd, kind: FopKind) -> Outcome<()> {
         let file = self.state.lock().fds.get(&fd.0).copied();
         let Some(OpenFile { gfid, flags: Some(flags), wire: None }) = file else { return Ok(()) };
-        let opened = self.open_late(fd, gfid, flags).await;
+        let opened = tokio::spawn(Arc::clone(self).open_late(fd, gfid, flags)).await.unwrap_or(Err(Errno::EIO.into()));
         if kind == FopKind::Write && flags & O_APPEND != 0 { opened } else { Ok(()) }
     }
 
-    async fn open_late(self: &Arc<Self>, fd: Fd, gfid: Gfid, flags: u32) -> Outcome<()> {
+    async fn open_late(self: Arc<Self>, fd: Fd, gfid: Gfid, flags: u32) -> Outcome<()> {
         let session = self.state.lock().session;
         let reply = self.exchange(&Context::default(), Open { gfid, flags, xdata: None }.into()).await?;
         let Reply::OpenReply(reply) = reply else { return Err(Errno::EPROTO.into()) };
