@@ -83,6 +83,11 @@ impl<'a> Changes<'a> {
         changing
     }
 
+    /// The step after a file has lost its last name. One that is still in use needs a directory entry to be parked under.
+    pub(crate) fn retire(&self, inode: &Inode) -> Result<()> {
+        self.room.with_spare(|| self.tree.handles().retire(inode))
+    }
+
     /// The step before an inode's attributes, xattrs or marks change.
     pub(crate) fn attributes(&self, gfid: Gfid) -> Changing {
         self.tree.inodes.get(gfid).changing()
@@ -105,10 +110,17 @@ impl<'a> Changes<'a> {
         let begun = self.syncing.before_write(open, serial, write)?;
         let edited = self.contents(caller.ctx, open, pre, offset..end, || {
             let mut written = write_at(open.fd(), offset, data)?;
-            while written < data.len() && is_answered(caller.xdata) && self.room.give() {
-                // Retry with the room that was freed. Another error shows as a short write, and the client's next
-                // write reports it.
-                written += write_at(open.fd(), offset + written as u64, &data[written..]).unwrap_or(0);
+            while written < data.len() {
+                match write_at(open.fd(), offset + written as u64, &data[written..]) {
+                    Ok(more @ 1..) => written += more,
+                    Err(Errno::ENOSPC) if is_answered(caller.xdata) && self.room.give() => {}
+                    // The client may report an error because of the other copies, and a heal would spread this part.
+                    Err(errno @ (Errno::ENOSPC | Errno::EDQUOT)) if write.is_append => {
+                        return Edit::Resize { size: offset }.apply(open.fd()).and(Err(errno));
+                    }
+                    // The error shows as a short write, and the client's next write reports it.
+                    _ => break,
+                }
             }
             if let Some(fresh) = open.inode.memory().fresh.as_mut() {
                 fresh.size += written as u64;

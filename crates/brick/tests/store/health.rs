@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use mortar_brick::store::{HealthFailure, StoreOptions, initialise};
 use mortar_testkit::loop_disk::LoopDisk;
 use mortar_testkit::needs::{Need, met};
-use mortar_types::fop::{Xattrop, XattropOp};
-use mortar_types::{Dict, Errno, Gfid, Value};
+use mortar_types::fop::{Write, Xattrop, XattropOp};
+use mortar_types::{Dict, Errno, Fd, Gfid, Value, keys};
 
 use crate::support::{Brick, Scratch, VOLUME, options};
 
@@ -44,6 +44,38 @@ fn a_full_disk_takes_marks() {
         let dict = Some(Dict::new().with(format!("trusted.afr.mail-client-{client}"), mark));
         brick.call(Xattrop { gfid, op: XattropOp::AddArray, dict, xdata: None }).expect("takes the mark");
     }
+}
+
+#[test]
+fn a_disk_without_free_inodes_takes_marks() {
+    let Some((_disk, brick)) = small_brick("a_disk_without_free_inodes_takes_marks") else { return };
+    let gfid = brick.mkdir(Gfid::ROOT, "mail").expect("there is room");
+    brick.set_room_aside();
+    assert!((0..100_000).any(|number| std::fs::File::create(brick.root().join(number.to_string())).is_err()));
+    let dict = Some(Dict::new().with(keys::XATTR_AFR_DIRTY, Value::ptr(vec![1; 12])));
+    let xdata = Some(Dict::new().with(keys::XATTROP_ENTRY_CREATE, Value::str("removed")));
+    brick.call(Xattrop { gfid, op: XattropOp::AddArray, dict, xdata }).expect("takes the mark");
+}
+
+#[test]
+fn open_files_are_removed_from_a_full_disk() {
+    let Some((_disk, brick)) = small_brick("open_files_are_removed_from_a_full_disk") else { return };
+    // So many do not fit into one block of the folder in which they are parked.
+    let names = || (0..120).map(|number| number.to_string());
+    names().for_each(|name| drop(brick.create_open(Gfid::ROOT, &name).expect("there is room")));
+    brick.set_room_aside();
+    for filler in ["filler", "rest"] {
+        fill(&brick.root().join(filler));
+    }
+    names().for_each(|name| assert_eq!(brick.unlink(Gfid::ROOT, &name), Ok(())));
+}
+
+#[test]
+fn an_append_that_does_not_fit_leaves_nothing() {
+    let Some((_disk, brick)) = small_brick("an_append_that_does_not_fit_leaves_nothing") else { return };
+    let gfid = brick.create(Gfid::ROOT, "log", b"one").expect("there is room");
+    assert_eq!(brick.call(Write::new(gfid, Fd::ANONYMOUS, 3, vec![7; 16 << 20])).err(), Some(Errno::ENOSPC));
+    assert_eq!(brick.read_all(gfid).as_deref(), Ok(&b"one"[..]));
 }
 
 fn small_brick(test: &str) -> Option<(LoopDisk, Brick)> {

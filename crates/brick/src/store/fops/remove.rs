@@ -135,7 +135,7 @@ impl Removals<'_> {
         removing.has_freed(parent.gfid(), name);
         // The name and the handle were the only links, so the handle is removed too.
         if is_last {
-            self.tree.handles().retire(&inode)?;
+            self.changes.retire(&inode)?;
         } else {
             let handle = HandlePath::new(gfid);
             self.tree.notes().remove(&inode, Loc::At(self.tree.root_fd(), handle.as_bytes()), parent.gfid(), name);

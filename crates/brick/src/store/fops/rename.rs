@@ -124,7 +124,7 @@ impl Renames<'_> {
             return Ok(());
         }
         if self.tree.handles().is_last_name(inode.gfid, &replaced.stat) {
-            return self.tree.handles().retire(inode);
+            return self.changes.retire(inode);
         }
         let handle = HandlePath::new(inode.gfid);
         self.tree.notes().remove(inode, Loc::At(self.tree.root_fd(), handle.as_bytes()), new.parent.gfid(), &new.name);

@@ -54,7 +54,7 @@ impl Changelogs<'_> {
         let _serial = inode.serialise();
         // Invariant: the inode enters the index before an xattr says that it needs healing, and leaves only when none
         // does.
-        self.room.for_mark(|| self.index.before(inode, dict, xdata))?;
+        self.room.with_spare(|| self.index.before(inode, dict, xdata))?;
         let mut reply = Dict::new();
         for (key, value) in dict.iter() {
             let delta = value.as_bytes().ok_or(Errno::EINVAL)?;
@@ -64,7 +64,7 @@ impl Changelogs<'_> {
             if is_brick_key(key) {
                 return Err(Errno::EPERM.into());
             }
-            let answer = self.room.for_mark(|| match combine_one(loc, key.as_bytes(), op, delta) {
+            let answer = self.room.with_spare(|| match combine_one(loc, key.as_bytes(), op, delta) {
                 Err(Errno::ENOSPC) if xattr_room::make_room(loc)? => combine_one(loc, key.as_bytes(), op, delta),
                 answer => answer,
             })?;

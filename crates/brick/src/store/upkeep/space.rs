@@ -52,12 +52,13 @@ impl Room {
         self.set_aside.give()
     }
 
-    /// Stores a mark, in the spare room if the disk is full. Without marks no file could be removed while a copy is away.
-    pub(crate) fn for_mark<T>(&self, store: impl Fn() -> Result<T>) -> Result<T> {
+    /// Stores what the removal of a file needs, such as a mark, in the spare room if the disk is full.
+    pub(crate) fn with_spare<T>(&self, store: impl Fn() -> Result<T>) -> Result<T> {
         // ENOSPC may also mean that the inode has no room for another xattr.
-        let has_no_block = || file::statvfs(self.tree.root.as_fd()).is_ok_and(|figures| figures.bavail == 0);
+        let frees =
+            |left: Statvfs| (left.bavail == 0 && self.give()) | (left.favail == 0 && self.set_aside.give_inodes());
         match store() {
-            Err(Errno::ENOSPC) if has_no_block() && self.give() => store(),
+            Err(Errno::ENOSPC) if file::statvfs(self.tree.root.as_fd()).is_ok_and(frees) => store(),
             stored => stored,
         }
     }

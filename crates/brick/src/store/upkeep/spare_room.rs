@@ -27,6 +27,8 @@ const SIZE_MAX: u64 = 64 << 20;
 const SHARE: u64 = 32;
 /// Bytes freed at a time. The writer that filled the disk may take them as well.
 const STEP: u64 = 8 << 20;
+/// Inodes that are reserved for the index: its three base files, and folders for the first directories.
+const INODES: u8 = 8;
 /// The pause between two attempts to bring the file back to its full size.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -43,6 +45,7 @@ struct SpareRoomState {
     held: u64,
     /// The file system does not support fallocate, or reserves nothing by it, as ZFS.
     is_impossible: bool,
+    has_inodes: bool,
     tried: Option<Instant>,
 }
 
@@ -56,6 +59,10 @@ fn wanted_of(size: u64) -> u64 {
     SIZE_MAX.min(size / SHARE)
 }
 
+fn spare_inodes() -> impl Iterator<Item = Vec<u8>> {
+    (0..INODES).map(|number| [PATH, format!("-{number}").as_bytes()].concat())
+}
+
 impl SpareRoom {
     pub(crate) fn new(root: Arc<OwnedFd>) -> Self {
         Self { root, state: Mutex::default() }
@@ -64,6 +71,9 @@ impl SpareRoom {
     /// Whether changes that are answered early will have room. Reserves the blocks now if any are missing.
     pub(crate) fn is_whole(&self) -> bool {
         let mut state = self.state.lock();
+        let make =
+            |path: Vec<u8>| at::open(self.root.as_fd(), &path, OpenFlags::WRONLY | OpenFlags::CREATE, 0o600).is_ok();
+        state.has_inodes = state.has_inodes || spare_inodes().all(make);
         if state.is_impossible {
             // Free space must do. Other writers may take it at any time, hence twice as much.
             return file::statvfs(self.root.as_fd()).is_ok_and(|it| {
@@ -107,6 +117,13 @@ impl SpareRoom {
             state.tried = Some(Instant::now());
         }
         given
+    }
+
+    /// Frees the reserved inodes. Returns false if none were left.
+    pub(crate) fn give_inodes(&self) -> bool {
+        let mut state = self.state.lock();
+        state.has_inodes = false;
+        spare_inodes().filter(|path| at::unlink(self.root.as_fd(), path).is_ok()).count() > 0
     }
 
     fn fill(&self, state: &mut SpareRoomState) -> bool {
