@@ -557,12 +557,12 @@ impl Unsynced {
     }
 }
 
-/// The combined reply to an FSYNCDIR. It fails if any child failed, except one that is away or lacks the directory.
+/// The combined reply to an FSYNCDIR. It fails if any child failed, except one that is away or lacks the directory. A
+/// child whose disk has failed counts as away: its process answers until the next health check.
 fn synced_everywhere(mut replies: Replies) -> Outcome<Reply> {
+    const EXCUSED: [Errno; 5] = [Errno::ENOTCONN, Errno::ENOENT, Errno::ESTALE, Errno::EIO, Errno::EROFS];
     let failed = replies.iter_mut().find_map(|(_, reply)| match reply {
-        Some(Err(failure)) if !matches!(failure.errno, Errno::ENOTCONN | Errno::ENOENT | Errno::ESTALE) => {
-            Some(failure.clone())
-        }
+        Some(Err(failure)) if !EXCUSED.contains(&failure.errno) => Some(failure.clone()),
         _ => None,
     });
     failed.map_or_else(|| first_success(replies), Err)

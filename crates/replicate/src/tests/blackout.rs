@@ -237,3 +237,18 @@ async fn a_copy_that_was_healed_of_a_change_helps_to_sync_it_without_another() {
         assert_eq!(sync_root(&client).await, (!is_healed).then_some(Errno::ENOTCONN));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_sync_of_a_directory_accuses_a_copy_whose_disk_has_failed() {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    client.mkdir(Gfid::ROOT, "made").await.unwrap();
+    volume.bricks[1].set_plan(|_| mortar_fakes::Fault::Fail(Errno::EIO));
+    assert_eq!(sync_root(&client).await, None);
+    assert_eq!(volume.bricks[0].indexed_names(Gfid::ROOT), ["made"]);
+    volume.bricks[0].set_plan(|call| match call.request {
+        Request::Fsyncdir(_) => mortar_fakes::Fault::Fail(Errno::EIO),
+        _ => mortar_fakes::Fault::None,
+    });
+    assert_ne!(sync_root(&client).await, None, "no copy has synced");
+}
