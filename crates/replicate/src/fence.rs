@@ -73,6 +73,11 @@ impl Fences {
         self.newcomers.filling(&self.bricks)
     }
 
+    /// The children that may have been behind when a new one joined.
+    pub(crate) fn doubted(&self) -> ChildSet {
+        self.newcomers.doubted(&self.bricks, self.children.up())
+    }
+
     pub(crate) async fn ask_newcomers(&self) {
         self.newcomers.ask(&self.bricks, &self.marks).await;
     }

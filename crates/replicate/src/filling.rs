@@ -30,14 +30,14 @@ impl Filling {
         children.is_quorum(having) && (!matches!(request, Request::Lk(_)) || children.up().minus(having).is_empty())
     }
 
-    /// The whole children, if the request needs others that are being filled.
+    /// The whole children, if the request needs others that are being filled or that a new one doubts.
     fn too_few(&self, request: &Request) -> Option<ChildSet> {
         let children = &self.copies.children;
         if !children.quorum.is_configured() && !matches!(request, Request::Lk(_)) {
             return None;
         }
-        let up = children.up();
-        let whole = up.minus(self.copies.changelogs.fences.filling());
+        let (up, fences) = (children.up(), &self.copies.changelogs.fences);
+        let whole = up.minus(fences.filling()).minus(fences.doubted());
         (children.is_quorum(up) && !self.are_enough(whole, request)).then_some(whole)
     }
 
@@ -51,8 +51,9 @@ impl Filling {
     async fn spread_all(&self, request: &mut Request) {
         // A child that was filled long ago counts as new until it has been asked.
         self.copies.changelogs.fences.ask_newcomers().await;
-        let Some(model) = self.too_few(request).and_then(ChildSet::first) else { return };
-        let (Copies { children, fds, .. }, mut inodes) = (&*self.copies, Vec::new());
+        let (Copies { children, fds, changelogs, .. }, mut inodes) = (&*self.copies, Vec::new());
+        let old = children.up().minus(changelogs.fences.filling());
+        let Some(model) = self.too_few(request).and_then(|whole| whole.first().or_else(|| old.first())) else { return };
         request.for_each_gfid(|gfid| inodes.push(*gfid));
         let open = fds.of(request).ok().flatten();
         if let Some(open) = open.as_ref().filter(|open| self.are_enough(open.open_at().and(children.up()), request)) {

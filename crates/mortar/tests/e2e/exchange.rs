@@ -10,6 +10,7 @@ use mortar_testkit::{tree, wait};
 
 use crate::cluster::{self, SPOOL};
 use crate::ledger::Ledger;
+use crate::steps::{in_fresh_mount, run, started, stop_brick, volume};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const HEAL_LIMIT: Duration = Duration::from_secs(180);
@@ -195,4 +196,22 @@ fn the_first_disk_is_exchanged_after_the_second() {
     if needs::met("the_first_disk_is_exchanged_after_the_second", &needs::LAB) {
         cluster::must(both_disks_are_exchanged_in_turn());
     }
+}
+
+#[test]
+fn names_change_while_one_of_three_copies_is_new_and_another_is_behind() {
+    run("names_change_while_one_of_three_copies_is_new_and_another_is_behind", || {
+        let lab = started("replica 2 @a @b")?;
+        stop_brick(&lab, "a")?;
+        cluster::mount_at(&lab, "kolab", SPOOL)?;
+        let kolab = lab.host("kolab");
+        kolab.ok(&format!("cd {SPOOL} && mkdir -p {{1..6}}/p/q/d && sync */p/q/d"))?;
+        volume(&lab, "heal imap0 disable")?;
+        volume(&lab, "start imap0 force")?;
+        volume(&lab, "add-brick imap0 replica 3 @c force")?;
+        volume(&lab, "set imap0 cluster.quorum-type auto")?;
+        let work = "for n in {1..6}; do mkdir $n/p/q/d/e && mv $n/p/q/d $n/t || exit; done";
+        kolab.ok(&format!("(cd {SPOOL} && {work}) && umount {SPOOL}"))?;
+        in_fresh_mount(&lab, "ls {1..6}/t/e")
+    });
 }
