@@ -460,14 +460,20 @@ impl Host {
     /// flushing, then kills every process. [`Self::restore_power`] undoes it.
     pub fn cut_power(&self) -> Result<()> {
         self.link(false)?;
-        self.ok(&match self.format.get() {
-            None | Some(DiskFormat::Xfs) => crate::loop_disk::power_cut_line(Path::new("/srv/gfs")),
+        match self.format.get() {
+            None | Some(DiskFormat::Xfs) => self.fail_disk()?,
             Some(DiskFormat::Btrfs | DiskFormat::Zfs) => {
-                format!("cp --reflink {}/{{disk,cut}}.img", self.dir.display())
+                self.ok(&format!("cp --reflink {}/{{disk,cut}}.img", self.dir.display()))?;
             }
-        })?;
+        }
         self.kill_all();
         Ok(())
+    }
+
+    /// Shuts the brick's file system down without flushing, so that it answers EIO. Only ext4 and XFS can do that.
+    pub fn fail_disk(&self) -> Result<()> {
+        // XFS cannot be opened to be shut down a second time.
+        self.ok(&format!("{} || ! ls /srv/gfs", crate::loop_disk::power_cut_line(Path::new("/srv/gfs")))).map(drop)
     }
 
     /// The disk is mounted again, which replays its journal, and the link comes up. No process is started.

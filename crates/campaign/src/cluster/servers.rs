@@ -72,6 +72,13 @@ impl Cluster {
         Ok(())
     }
 
+    /// The disk stays dead until the server's power has been cut and restored.
+    pub(crate) fn fail_disk(&self, server: usize) -> Result<()> {
+        let (host, _no_other_event) = (self.server(server), self.condition(server));
+        self.note(&format!("{}: the disk fails", host.name()));
+        host.fail_disk()
+    }
+
     pub(crate) fn bring_up(&self, server: usize) -> Result<()> {
         let mut condition = self.condition(server);
         condition.down -= 1;

@@ -2,6 +2,7 @@
 
 mod bricks;
 mod crashes;
+mod disks;
 mod maintenance;
 mod network;
 mod options;
@@ -27,6 +28,8 @@ pub(crate) static EVENTS: &[Event] = {
         row("kill-mount", Mount, &[], crashes::mount, "A mount is killed"),
         row("power-cut", Server, &[], crashes::power_cut, "A server loses power and all that is not synced"),
         row("blackout", AllServers, &[], crashes::blackout, "All servers lose power"),
+        row("fail-disk", Server, &[], disks::fail, "A server's disk answers EIO until the server is started again"),
+        row("fill-disk", Server, &[], disks::fill, "Another program takes all room on a server's disk"),
         row("cut-server", Server, &[], network::server, "A server is cut off"),
         row("cut-one-way", Server, &[], network::one_way, "A server can only send, or only receive"),
         row("cut-one-path", Server, &[], network::one_path, "One client cannot reach one server"),
