@@ -433,6 +433,9 @@ fn a_restored_brick_does_not_pass_for_a_good_copy() {
         // No brick can start, which the command may report.
         drop(volume(&lab, "start imap0"));
         refused(volume(&lab, "reset-brick imap0 @a @a commit force"), "only good copy")?;
+        volume(&lab, "start imap0 force")?;
+        soon(gfs1, "gluster volume status imap0 gfs1:/srv/gfs/b | grep ^Brick | grep -w Y")?;
+        in_fresh_mount(&lab, "grep old mail && echo meanwhile >> mail")?;
         volume(&lab, "reset-brick imap0 @a stop")?;
         soon(gfs1, "grep new /srv/gfs/b/mail")
     });

@@ -19,7 +19,7 @@ use super::messages::{
     RotateLocalLogs, Settle, StartCheck, Step,
 };
 use super::routing::{Caller, guarded, json, pool_of, refusal, route};
-use crate::bricks::ages::{self, Meet};
+use crate::bricks::ages::{self, Meet, Outdate};
 use crate::bricks::path::check_overlap;
 use crate::bricks::{self, BrickDirectory, UndoRecord};
 use crate::members::keys::MemberKeys;
@@ -73,6 +73,10 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     });
     let router = route(router, |mortard, request| super::hooks::run(Arc::clone(&mortard.node), request));
     let router = route(router, |mortard, request: Meet| async move { Ok(ages::meet(&mortard.ages, &request).await) });
+    let router = route(router, |mortard, request: Outdate| async move {
+        ages::outdate(&mortard.ages, &mortard.supervisor, &request).await;
+        Ok(())
+    });
     let router = route(router, |mortard, request: ForgetVoter| async move {
         crate::members::membership::forget_voter(&mortard.node, request.uuid).await
     });

@@ -68,6 +68,19 @@ impl Operation for Meet {
     type Answer = Vec<Other>;
 }
 
+/// A good brick is about to start, and remembers `age` of the brick at `path` on the asked node.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Outdate {
+    volume: Uuid,
+    path: String,
+    age: u64,
+}
+
+impl Operation for Outdate {
+    const PATH: &'static str = "internal/ages/outdate";
+    type Answer = ();
+}
+
 /// What this node keeps in memory about the ages of its bricks. The records themselves are on the bricks.
 #[derive(Debug)]
 pub(crate) struct Ages {
@@ -349,6 +362,7 @@ async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
         _ if joining == Some(Joining::Added) => fillers(own, &record, &others),
         _ if joining.is_some() => good_ones(&record, &others),
         AgeVerdict::Current => {
+            outdate_others(&ages.node, own, &record, &others).await;
             raise(ages, own, &others).await;
             return Ok(());
         }
@@ -387,6 +401,39 @@ async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
     ages.waiting.lock().remove(&own.path);
     raise(ages, own, &others).await;
     Ok(())
+}
+
+/// Before a good brick starts: stops the old ones that have served without it. A heal would spread their contents.
+async fn outdate_others(node: &Node, own: &LocalBrick, record: &Record, others: &[Other]) {
+    if own.volume.bricks[own.index].arbiter || !brick_state::is_whole(&own.path) {
+        return;
+    }
+    for brick in own.others().map(|other| &own.volume.bricks[other]) {
+        let age = record.remembers(&brick.brick_id);
+        if others.iter().any(|other| other.record.brick == brick.brick_id && other.record.age < age) {
+            let request = Outdate { volume: own.volume.id, path: brick.path.clone(), age };
+            // An older release does not know this request, and finds out within a minute.
+            if let Err(error) = ask(node, brick.node, &request, 2 * ANSWER_TIMEOUT).await {
+                tracing::warn!(brick = brick.brick_id, %error, "may still serve old contents");
+            }
+        }
+    }
+}
+
+/// Returns when the brick no longer serves its old contents.
+pub(crate) async fn outdate(ages: &Arc<Ages>, supervisor: &Supervisor, request: &Outdate) {
+    let Some(own) = LocalBrick::find(&ages.node, request.volume, &request.path) else { return };
+    let is_old = own.change(ages, |_| false).await.is_ok_and(|record| record.age < request.age);
+    let key = Key::Brick { volume: own.volume.name.clone(), path: request.path.clone() };
+    let process = supervisor.running(&key).map(|running| PathBuf::from(format!("/proc/{}", running.pid)));
+    if !is_old || process.is_none() && !ages.forced.lock().contains(&own.path) {
+        return;
+    }
+    restart_empty(ages, supervisor, &own, &key);
+    let begun = Instant::now();
+    while process.as_deref().is_some_and(Path::exists) && begun.elapsed() < ANSWER_TIMEOUT {
+        tokio::time::sleep(MEMBERS_POLL).await;
+    }
 }
 
 /// Records on a brick that starts empty which others may be behind, because their accusations on it are lost
@@ -473,6 +520,10 @@ async fn look_after(ages: &Arc<Ages>, supervisor: &Supervisor, own: &LocalBrick,
         tracing::warn!(brick = own.id(), reason, "serves contents that are older than what it has acknowledged");
         return;
     }
+    restart_empty(ages, supervisor, own, key);
+}
+
+fn restart_empty(ages: &Ages, supervisor: &Supervisor, own: &LocalBrick, key: &Key) {
     match brick_state::mark_joining(&own.path, Joining::SetBack) {
         Ok(()) => {
             tracing::warn!(
