@@ -126,6 +126,10 @@ impl Fences {
         };
         match fenced {
             Ok(()) => verdict,
+            // The lead's client makes the change itself after this error, and may go on without a full copy.
+            Err(refusal) if self.abstains() => {
+                Verdict { answer: Answer::Error(refusal.errno), mark: Mark::StayDirty, ..verdict }
+            }
             Err(refusal) => {
                 // The copy that must not be left out may be there, and full.
                 let mut errnos = replies.iter().filter_map(|(_, reply)| Some(reply.as_ref()?.as_ref().err()?.errno));

@@ -148,19 +148,21 @@ async fn a_client_that_loses_all_bricks_has_none_fenced() {
     assert_eq!((found.unwrap_err().errno, &*witness.0.lock()), (Errno::ENOTCONN, &vec![]));
 }
 
+struct Abstaining;
+
+#[async_trait]
+impl Witness for Abstaining {
+    async fn fence(&self, _child: SubvolId) -> Result<(), Errno> {
+        Err(Errno::EROFS)
+    }
+
+    fn abstains(&self) -> bool {
+        true
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_lead_that_may_fence_nothing_reports_no_loss_while_one_copy_has_the_change() {
-    struct Abstaining;
-    #[async_trait]
-    impl Witness for Abstaining {
-        async fn fence(&self, _child: SubvolId) -> Result<(), Errno> {
-            Err(Errno::EROFS)
-        }
-
-        fn abstains(&self) -> bool {
-            true
-        }
-    }
     for (witness, is_synced) in [(Arc::new(Abstaining) as Arc<dyn Witness>, true), (Arc::new(Refusing), false)] {
         let volume = Volume::new(2);
         let client = volume.client();
@@ -169,5 +171,21 @@ async fn a_lead_that_may_fence_nothing_reports_no_loss_while_one_copy_has_the_ch
         client.write(file, 0, "x").await.unwrap();
         super::lost::lose_power(&volume, &[1]).await;
         assert_eq!(client.fsync(file).await.is_ok(), is_synced);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lead_that_may_fence_nothing_leaves_one_full_copy_to_its_client() {
+    for (witness, errno) in
+        [(Arc::new(Abstaining) as Arc<dyn Witness>, Errno::ENOTCONN), (Arc::new(Refusing), Errno::ENOSPC)]
+    {
+        let volume = Volume::new(2);
+        let client = volume.client();
+        client.layer.set_witness(witness);
+        let file = client.file("f").await;
+        volume.bricks[1].set_plan(|call| {
+            if let Request::Write(_) = call.request { Fault::Fail(Errno::ENOSPC) } else { Fault::None }
+        });
+        assert_eq!(client.write(file, 0, "x").await.unwrap_err().errno, errno);
     }
 }
