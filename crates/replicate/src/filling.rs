@@ -23,11 +23,12 @@ impl Filling {
         Self { copies: Arc::clone(copies) }
     }
 
-    /// Whether the request needs no more children than `having`. A POSIX lock needs all that are up: once an old brick has
+    /// Whether the request needs no more children than `having`. A POSIX lock needs all new ones: once an old brick has
     /// failed, a new one could not tell that the lock has had no other owner.
     fn are_enough(&self, having: ChildSet, request: &Request) -> bool {
         let children = &self.copies.children;
-        children.is_quorum(having) && (!matches!(request, Request::Lk(_)) || children.up().minus(having).is_empty())
+        let lacking = || children.up().and(self.copies.changelogs.fences.filling()).minus(having);
+        children.is_quorum(having) && (!matches!(request, Request::Lk(_)) || lacking().is_empty())
     }
 
     /// The whole children, if the request needs others that are being filled or that a new one doubts.
@@ -74,14 +75,16 @@ impl Filling {
 
     /// Heals all names on the ways to an inode, unless enough children have it with as many names as `model`.
     async fn spread(&self, model: SubvolId, gfid: Gfid, request: &Request) {
-        let (Copies { children, healer, .. }, ctx) = (&*self.copies, &root());
+        let (Copies { children, healer, changelogs, .. }, ctx) = (&*self.copies, &root());
         let lookup = Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
         let replies = typed(children.broadcast(ctx, children.up(), &lookup.into()).await);
         let names = |id: SubvolId| {
             let stat = &replies[id].as_ref()?.as_ref().ok()?.stat;
             Some(if stat.is_dir() { 1 } else { stat.nlink })
         };
-        if names(model).is_none() || self.are_enough(children.up().filter(|id| names(id) == names(model)), request) {
+        // A child that is behind may have the inode under a former name.
+        let trusted = children.up().minus(changelogs.fences.doubted()).or(ChildSet::only(model));
+        if names(model).is_none() || self.are_enough(trusted.filter(|id| names(id) == names(model)), request) {
             return;
         }
         let whole = &**children.get(model);

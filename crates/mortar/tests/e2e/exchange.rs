@@ -202,10 +202,11 @@ fn the_first_disk_is_exchanged_after_the_second() {
 fn names_change_while_one_of_three_copies_is_new_and_another_is_behind() {
     run("names_change_while_one_of_three_copies_is_new_and_another_is_behind", || {
         let lab = started("replica 2 @a @b")?;
+        in_fresh_mount(&lab, "mkdir -p {1..6}/o")?;
         stop_brick(&lab, "a")?;
         cluster::mount_at(&lab, "kolab", SPOOL)?;
         let kolab = lab.host("kolab");
-        kolab.ok(&format!("cd {SPOOL} && mkdir -p {{1..6}}/p/q/d && sync */p/q/d"))?;
+        kolab.ok(&format!("cd {SPOOL} && for n in *; do mkdir -p $n/p/q && mv $n/o $n/p/q/d; done && sync */p/q/d"))?;
         volume(&lab, "heal imap0 disable")?;
         volume(&lab, "start imap0 force")?;
         volume(&lab, "add-brick imap0 replica 3 @c force")?;
