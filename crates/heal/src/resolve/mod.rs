@@ -45,7 +45,7 @@ pub enum Failure {
     NoBiggerFile,
     #[error("No difference in mtime")]
     NoDifferenceInMtime,
-    #[error("That brick does not have the file's contents; name another one")]
+    #[error("That brick does not have the file's contents")]
     NoContents,
     #[error("'bigger-file' not a valid option for directories")]
     NotForDirectories,

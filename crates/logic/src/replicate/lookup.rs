@@ -92,7 +92,8 @@ pub fn judge(
             reports.iter().filter(|(id, _)| believed[*id]).filter_map(|(_, r)| errno_of(r)),
         ))
     } else if gfids_differ(reports, found) {
-        match found.first() {
+        // A change under way does not explain copies that accuse each other. The lock may be a healer's, or the lookup's own.
+        match found.first().filter(|_| parent_readable != Some(ChildSet::NONE)) {
             Some(first) if entry_locked => LookupDecision::Found { among: ChildSet::only(first) },
             _ => LookupDecision::Fail(Errno::EIO),
         }
@@ -203,6 +204,13 @@ mod tests {
         assert!(is_gfid_mismatch(&vec![A, B].into()) && !is_gfid_mismatch(&vec![A, GONE].into()));
         assert_eq!(run(&[A, B], None, Quorum::None), (Err(Errno::EIO), true));
         assert_eq!(run(&[A, B], Some(&[true, true]), Quorum::None), (Err(Errno::EIO), true));
+    }
+
+    #[test]
+    fn a_lock_on_the_directory_does_not_hide_a_split_brain() {
+        let decide = |trusted| judge(&vec![A, B].into(), Some(trusted), Quorum::None, true).decision;
+        assert_eq!(decide(ChildSet::NONE), LookupDecision::Fail(Errno::EIO));
+        assert_eq!(decide(ChildSet::all(2)), LookupDecision::Found { among: ChildSet::only(SubvolId(0)) });
     }
 
     #[test]

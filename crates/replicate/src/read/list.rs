@@ -107,8 +107,9 @@ impl Listings {
                 // complete.
                 return Err(Errno::EIO.into());
             }
-            // Names that differ are united by a heal; until then one side is shown.
-            untried = self.children.up();
+            // Names that differ are united by a heal; until then one side is shown. A new brick is no side.
+            let old = self.children.up().minus(self.copies.changelogs.fences.filling());
+            untried = if old.is_empty() { self.children.up() } else { old };
         }
         let mut tried = ChildSet::NONE;
         if let Some(lost) = lost {
@@ -166,6 +167,9 @@ impl Listings {
         if self.copies.is_nothing_pending(generation) == Some(true) && !is_arbiter {
             return;
         }
+        // On a copy that has missed names, a good inode may stand under a name that is in split-brain.
+        let known = self.copies.inodes.get(dir).known(generation);
+        let has_missed_names = known.is_some_and(|known| !known.readable.data.or(known.readable.informed)[child]);
         for entry in &mut reply.entries {
             if matches!(&entry.entry.name[..], b"." | b"..") || entry.stat.gfid.is_null() {
                 continue;
@@ -177,7 +181,7 @@ impl Listings {
                     && known.readable.metadata[child]
                     && (known.readable.data[child] || !needs_data)
             });
-            if !is_good {
+            if !is_good || has_missed_names {
                 entry.stat.gfid = Gfid::NULL;
                 if let Some(xdata) = &mut entry.xdata {
                     xdata.remove(keys::CONTENT);

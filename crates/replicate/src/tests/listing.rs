@@ -218,3 +218,19 @@ async fn a_rename_onto_another_name_of_the_same_file_leaves_both() {
     let there = volume.bricks[0].at(&["a"]).is_some();
     assert_eq!(client.lookup(Gfid::ROOT, "a").await.is_ok(), there);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_does_not_vouch_for_a_name_in_split_brain() {
+    let (volume, mut files) = (Volume::new(2), Vec::new());
+    for away in &volume.bricks {
+        away.set_up(false);
+        files.push(written(&volume.client()).await.0);
+        away.set_up(true);
+    }
+    let reader = volume.client();
+    assert!(reader.lookup(Gfid::ROOT, "a").await.is_err());
+    for gfid in files {
+        drop(reader.fop(mortar_types::fop::Stat { gfid, xdata: None }).await);
+    }
+    assert_eq!(listed_size(&reader, "a").await, None);
+}
