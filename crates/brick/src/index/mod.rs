@@ -138,7 +138,8 @@ impl Index {
             self.leave_name(inode.gfid, &name)?;
         }
         let purge = xdata.is_some_and(|xdata| xdata.contains(XATTROP_PURGE_INDEX));
-        if purge && pending[PENDING] == Some(false) {
+        // A dirty mark that stays is of a change which was left half-way during the heal. The next heal needs its name.
+        if purge && pending[PENDING] == Some(false) && pending[DIRTY] != Some(true) {
             self.purge_names(inode.gfid)?;
         }
         Ok(())

@@ -156,6 +156,20 @@ fn the_base_file_is_no_entry_that_can_be_removed() {
 }
 
 #[test]
+fn the_name_of_an_unfinished_change_outlasts_a_purge() {
+    let Some(brick) = Brick::new() else { return };
+    let dir = brick.mkdir(Gfid::ROOT, "d").expect("it is new");
+    let mark = |dirty, key, value| {
+        let marks = [(PENDING, counters(0, 0, 0)), (DIRTY, counters(0, 0, dirty))];
+        add(&brick, dir, &marks, Some(Dict::new().with(key, value))).expect("it adds");
+        listed(&brick, virtual_gfid(&brick, XATTROP_ENTRY_CHANGES_GFID)).len()
+    };
+    mark(1, XATTROP_ENTRY_CREATE, Value::str("half-made"));
+    assert_eq!(mark(0, XATTROP_PURGE_INDEX, Value::Int(1)), 1);
+    assert_eq!(mark(-1, XATTROP_PURGE_INDEX, Value::Int(1)), 0);
+}
+
+#[test]
 fn changed_names_are_listed_per_directory_until_purged() {
     let Some(brick) = Brick::new() else { return };
     let dir = brick.mkdir(Gfid::ROOT, "d").expect("it is new");

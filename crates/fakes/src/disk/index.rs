@@ -182,7 +182,7 @@ impl DiskState {
             names.remove(&name);
         }
         let purge = xdata.is_some_and(|xdata| xdata.contains(keys::XATTROP_PURGE_INDEX));
-        if purge && standing[0] == Some(false) {
+        if purge && standing[0] == Some(false) && standing[1] != Some(true) {
             Arc::make_mut(&mut self.tree.changes).remove(&gfid);
         }
     }
