@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use mortar_logic::receipts::{Receipt, Receipts};
 use mortar_types::fop::AckReply;
-use mortar_types::{Context, Effect, Errno, Gfid, Outcome, Pid, Reply, Request, keys};
+use mortar_types::{Context, Effect, Errno, Outcome, Pid, Reply, Request, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use xxhash_rust::xxh64::xxh64;
 
 /// Changes remembered, some 500 bytes each. A client repeats one within seconds.
 const DONE_MAX: usize = 16_384;
-/// Inodes share so many times of their last heal. A shared time only fails a repeat that could have been made.
-const HEAL_SLOTS: u16 = 16_384;
 
 /// The outcome of a change: `None` until it has succeeded, or its client's repeat has failed.
 type Remembered = Arc<Mutex<Option<Outcome<Reply>>>>;
@@ -49,16 +48,17 @@ struct RecentReplies {
     /// The keys of `by_change`, oldest first, with their times since the start.
     order: VecDeque<([u8; 16], Duration)>,
     complete_since: Duration,
-    /// When a heal last changed the contents or names of an inode, by [`heal_slots`].
+    /// When a heal last changed a file or a name, by [`heal_slots`]. The short key bounds the table; a collision only
+    /// fails a repeat that could have been made.
     healed: HashMap<u16, Duration>,
 }
 
-/// Stands for the file or the directories that a request changes.
+/// Stands for the file or the names that a request changes.
 fn heal_slots(request: &Request) -> impl Iterator<Item = u16> {
     let (made, removed) = request.made_and_removed();
-    let file = request.gfid().filter(|_| request.effect() == Effect::Contents);
-    let inodes = made.into_iter().chain(removed).map(|(parent, _)| parent).chain(file);
-    inodes.map(|Gfid([.., high, low])| u16::from_be_bytes([high, low]) % HEAL_SLOTS)
+    let file = request.gfid().filter(|_| request.effect() == Effect::Contents).map(|file| xxh64(&file.0, 0));
+    let names = made.into_iter().chain(removed).map(|(parent, name)| xxh64(name, xxh64(&parent.0, 0)));
+    names.chain(file).map(|hash| hash as u16)
 }
 
 impl Done {
@@ -134,7 +134,7 @@ pub fn once(slot: &ReplySlot, perform: impl FnOnce() -> Outcome<Reply>) -> Outco
 #[cfg(test)]
 mod tests {
     use mortar_types::fop::{AckReply, Unlink, Write};
-    use mortar_types::{Dict, Fd, Value};
+    use mortar_types::{Dict, Fd, Gfid, Value};
 
     use super::*;
 

@@ -90,12 +90,12 @@ fn a_link_stays_when_a_copy_has_only_missed_the_file() {
     check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", [201, 557]);
 }
 
-/// The lead makes a link on the one good copy, its reply is lost, and the other copy is healed before the repeat.
+/// The lead's reply to a link or an append is lost, and a copy is healed before the repeat.
 #[test]
-fn a_repeat_is_not_refused_for_its_own_name() {
-    cov_mark::check!(repeat_meets_a_healed_copy);
-    for seed in [15, 44] {
-        check_unlisted(Scenario::Replicate2, Rule::Dotlock, seed);
+fn a_repeat_leaves_a_healed_copy_out() {
+    for (rule, seeds) in [(Rule::Dotlock, [4, 17]), (Rule::Grows, [37, 41])] {
+        cov_mark::check!(repeat_meets_a_healed_copy);
+        seeds.into_iter().for_each(|seed| check_unlisted(Scenario::Replicate2, rule, seed));
     }
 }
 
