@@ -45,6 +45,8 @@ pub(super) struct Absences {
     pub(super) bricks_answer: parking_lot::Mutex<Option<BricksAnswer>>,
     /// When this mount has last taken up new subvolumes.
     pub(super) grown_at: parking_lot::Mutex<Option<Instant>>,
+    /// The graph is no longer the mount's first one.
+    pub(super) has_switched: AtomicBool,
     /// Held by the request that fetches the volfile for all.
     catching_up: tokio::sync::Mutex<()>,
 }
@@ -95,9 +97,12 @@ impl Switch {
         Ok(())
     }
 
-    /// Whether the brick may belong to a new subvolume and be starting. The graph does not wait long for these.
+    /// Whether the brick may belong to a new subvolume and be starting. The graph does not wait long for these. Or it
+    /// has just come up in the place of another one, for which calls were waiting.
     pub fn awaits_new(&self, brick: &BrickClient) -> bool {
-        brick.is_new() && self.core.absences.grown_at.lock().is_some_and(|at| at.elapsed() < brick.patience())
+        let absences = &self.core.absences;
+        let may_be_starting = absences.grown_at.lock().is_some_and(|at| at.elapsed() < brick.patience());
+        brick.is_new() && (may_be_starting || brick.is_up() && absences.has_switched.load(Ordering::Acquire))
     }
 
     /// Whether the volume has bricks that this mount does not know, and no server gives it the volfile with them.

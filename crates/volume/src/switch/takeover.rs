@@ -82,6 +82,7 @@ impl Switch {
         if has_grown {
             *core.absences.grown_at.lock() = Some(tokio::time::Instant::now());
         }
+        core.absences.has_switched.store(true, Ordering::Release);
         core.graph.store(Arc::new(after));
         *core.absences.bricks_answer.lock() = None;
         core.tell(Upcall::BricksChanged);
