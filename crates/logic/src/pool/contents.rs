@@ -22,7 +22,7 @@ pub struct Testimony {
     /// The ids of the bricks that it doubts meanwhile ([`crate::replicate::doubts`]). Empty from older programs.
     #[serde(default)]
     pub doubts: Vec<String>,
-    /// `None` if the brick has no record, and from older programs.
+    /// `None` if the brick's record cannot be read, and from older programs.
     #[serde(default)]
     pub ages: Option<Record>,
 }
@@ -85,7 +85,7 @@ impl SetMember {
             return Some(Shortfall::BeingFilled);
         }
         let mut ages = set.iter().filter_map(|other| other.testimony.as_ref()?.ages.as_ref());
-        if own.ages.as_ref().is_some_and(|own| ages.any(|theirs| theirs.remembers(&own.brick) > own.age)) {
+        if own.ages.as_ref().is_some_and(|own| ages.any(|theirs| theirs.remembers(&self.id) > own.age)) {
             return Some(Shortfall::SetBack);
         }
         let mut accusers = set.iter().enumerate().filter(|(_, other)| !other.keeps_data() || other.is_out_of_service);

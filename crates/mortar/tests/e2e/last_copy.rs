@@ -430,13 +430,21 @@ fn a_restored_brick_does_not_pass_for_a_good_copy() {
         volume(&lab, "stop imap0")?;
         gfs1.ok("rm -r /srv/gfs/b && mv /srv/gfs/backup /srv/gfs/b")?;
         refused(volume(&lab, "remove-brick imap0 replica 1 @a force"), "b was set back")?;
+        gfs1.ok("rm /srv/gfs/b/.glusterfs/mortar-age")?;
+        refused(volume(&lab, "remove-brick imap0 replica 1 @a force"), "b was set back")?;
         // No brick can start, which the command may report.
         drop(volume(&lab, "start imap0"));
         refused(volume(&lab, "reset-brick imap0 @a @a commit force"), "only good copy")?;
         volume(&lab, "start imap0 force")?;
         soon(gfs1, "gluster volume status imap0 gfs1:/srv/gfs/b | grep ^Brick | grep -w Y")?;
         in_fresh_mount(&lab, "grep old mail && echo meanwhile >> mail")?;
-        volume(&lab, "reset-brick imap0 @a stop")?;
+        let status = |name| format!("gluster volume status imap0 gfs1:/srv/gfs/{name} | grep ^Brick");
+        let old = gfs1.ok(&format!("{} | awk '{{print $NF}}'", status("b")))?;
+        gfs1.ok(&format!("kill -STOP {}", old.trim()))?;
+        // The command may report that the good brick does not start at once.
+        drop(volume(&lab, "reset-brick imap0 @a stop"));
+        soon(gfs1, &format!("{} | grep -w Y", status("a")))?;
+        ensure!(gfs1.ok(&format!("kill -CONT {}", old.trim())).is_err(), "the good brick runs beside the old one");
         soon(gfs1, "grep new /srv/gfs/b/mail")
     });
 }

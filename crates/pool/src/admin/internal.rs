@@ -74,8 +74,7 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     let router = route(router, |mortard, request| super::hooks::run(Arc::clone(&mortard.node), request));
     let router = route(router, |mortard, request: Meet| async move { Ok(ages::meet(&mortard.ages, &request).await) });
     let router = route(router, |mortard, request: Outdate| async move {
-        ages::outdate(&mortard.ages, &mortard.supervisor, &request).await;
-        Ok(())
+        ages::outdate(&mortard.ages, &mortard.supervisor, &request).await
     });
     let router = route(router, |mortard, request: ForgetVoter| async move {
         crate::members::membership::forget_voter(&mortard.node, request.uuid).await

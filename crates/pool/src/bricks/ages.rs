@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use mortar_api::Operation;
+use mortar_api::{Error, ErrorKind, Operation};
 use mortar_logic::pool::age::{AgeVerdict, FORMAT, Other, Record, catch_up, good_ones, judge};
 use mortar_logic::pool::{Command, Volume, VolumeState, fence};
 use mortar_logic::replicate::outage::ABSENT_MAX;
@@ -38,6 +38,7 @@ use crate::bricks::testimony::may_be_behind;
 use crate::bricks::volume_id_of;
 use crate::members::ask::ask;
 use crate::members::node::Node;
+use crate::members::peers::channel::is_unknown_request;
 use crate::paths::replace_file;
 use crate::supervisor::{Admission, Key, Refused, Supervisor};
 
@@ -362,7 +363,7 @@ async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
         _ if joining == Some(Joining::Added) => fillers(own, &record, &others),
         _ if joining.is_some() => good_ones(&record, &others),
         AgeVerdict::Current => {
-            outdate_others(&ages.node, own, &record, &others).await;
+            outdate_others(&ages.node, own, &record, &others).await?;
             raise(ages, own, &others).await;
             return Ok(());
         }
@@ -404,36 +405,42 @@ async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
 }
 
 /// Before a good brick starts: stops the old ones that have served without it. A heal would spread their contents.
-async fn outdate_others(node: &Node, own: &LocalBrick, record: &Record, others: &[Other]) {
+async fn outdate_others(node: &Node, own: &LocalBrick, record: &Record, others: &[Other]) -> Result<(), Refused> {
     if own.volume.bricks[own.index].arbiter || !brick_state::is_whole(&own.path) {
-        return;
+        return Ok(());
     }
     for brick in own.others().map(|other| &own.volume.bricks[other]) {
         let age = record.remembers(&brick.brick_id);
         if others.iter().any(|other| other.record.brick == brick.brick_id && other.record.age < age) {
             let request = Outdate { volume: own.volume.id, path: brick.path.clone(), age };
             // An older release does not know this request, and finds out within a minute.
-            if let Err(error) = ask(node, brick.node, &request, 2 * ANSWER_TIMEOUT).await {
-                tracing::warn!(brick = brick.brick_id, %error, "may still serve old contents");
+            if let Err(error) = ask(node, brick.node, &request, 2 * ANSWER_TIMEOUT).await
+                && !is_unknown_request(&error)
+            {
+                let (host, path) = (&brick.host, &brick.path);
+                return Err(Refused::Now(format!(
+                    "{host}:{path} may still serve old contents ({error}). This brick starts when they are gone, or when {host} is switched off."
+                )));
             }
         }
     }
+    Ok(())
 }
 
-/// Returns when the brick no longer serves its old contents.
-pub(crate) async fn outdate(ages: &Arc<Ages>, supervisor: &Supervisor, request: &Outdate) {
-    let Some(own) = LocalBrick::find(&ages.node, request.volume, &request.path) else { return };
-    let is_old = own.change(ages, |_| false).await.is_ok_and(|record| record.age < request.age);
+/// Succeeds when the brick no longer serves its old contents.
+pub(crate) async fn outdate(ages: &Arc<Ages>, supervisor: &Supervisor, request: &Outdate) -> Result<(), Error> {
+    let Some(own) = LocalBrick::find(&ages.node, request.volume, &request.path) else { return Ok(()) };
+    if own.change(ages, |_| false).await.map_err(|unfit| Error::internal(unfit.text()))?.age >= request.age {
+        return Ok(());
+    }
     let key = Key::Brick { volume: own.volume.name.clone(), path: request.path.clone() };
-    let process = supervisor.running(&key).map(|running| PathBuf::from(format!("/proc/{}", running.pid)));
-    if !is_old || process.is_none() && !ages.forced.lock().contains(&own.path) {
-        return;
+    if supervisor.running(&key).is_some() || ages.forced.lock().contains(&own.path) {
+        restart_empty(ages, supervisor, &own, &key);
     }
-    restart_empty(ages, supervisor, &own, &key);
-    let begun = Instant::now();
-    while process.as_deref().is_some_and(Path::exists) && begun.elapsed() < ANSWER_TIMEOUT {
-        tokio::time::sleep(MEMBERS_POLL).await;
-    }
+    // An earlier request may have begun the restart.
+    tokio::time::timeout(ANSWER_TIMEOUT, supervisor.predecessor_ended(&key))
+        .await
+        .map_err(|_| Error::new(ErrorKind::Conflict, "its process has not ended yet"))
 }
 
 /// Records on a brick that starts empty which others may be behind, because their accusations on it are lost
@@ -524,15 +531,9 @@ async fn look_after(ages: &Arc<Ages>, supervisor: &Supervisor, own: &LocalBrick,
 }
 
 fn restart_empty(ages: &Ages, supervisor: &Supervisor, own: &LocalBrick, key: &Key) {
-    match brick_state::mark_joining(&own.path, Joining::SetBack) {
-        Ok(()) => {
-            tracing::warn!(
-                brick = own.id(),
-                "its disk has been set back to an older state; it starts again, to be healed"
-            );
-            ages.forced.lock().remove(&own.path);
-            supervisor.restart(key);
-        }
-        Err(errno) => tracing::error!(brick = own.id(), %errno, "cannot stop the brick from serving old contents"),
-    }
+    tracing::warn!(brick = own.id(), "its disk has been set back to an older state; it starts again, to be healed");
+    // If this cannot be written, the start finds the brick old, and tries again.
+    let _marked = brick_state::mark_joining(&own.path, Joining::SetBack);
+    ages.forced.lock().remove(&own.path);
+    supervisor.restart(key);
 }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use mortar_logic::distribute::linkto;
+use mortar_logic::pool::age::Record;
 use mortar_logic::pool::contents::{EarlierUse, Testimony};
 use mortar_sys::brick_state;
 use mortar_types::keys;
@@ -28,8 +29,7 @@ const SAMPLE_FILES: usize = 1000;
 pub(crate) fn testimony(brick: &Path, suspects: &[String]) -> io::Result<Testimony> {
     let is_being_filled = !brick_state::is_whole(brick);
     let doubts = if is_being_filled { brick_state::doubts(brick)? } else { Vec::new() };
-    let ages = std::fs::read(brick_state::age_file(brick)).ok().and_then(|text| serde_json::from_slice(&text).ok());
-    let mut found = Testimony { is_being_filled, doubts, ages, ..Testimony::default() };
+    let mut found = Testimony { is_being_filled, doubts, ages: ages(brick), ..Testimony::default() };
     let begun = Instant::now();
     for inode in indexed(brick)? {
         if found.accused.len() == suspects.len() {
@@ -51,6 +51,13 @@ pub(crate) fn testimony(brick: &Path, suspects: &[String]) -> io::Result<Testimo
         }
     }
     Ok(found)
+}
+
+/// The ages as the brick's next start would find them. A backup may lack the record, which makes the brick's age 0.
+fn ages(brick: &Path) -> Option<Record> {
+    let (volume, text) = (volume_id_of(brick)?, unless_gone(std::fs::read(brick_state::age_file(brick))).ok()?);
+    let stored = text.and_then(|text| serde_json::from_slice::<Record>(&text).ok());
+    Some(stored.filter(|record| record.volume == volume).unwrap_or_else(|| Record::new(volume, "")))
 }
 
 /// The path of a file on the brick, if it has any. Link files and directories do not count.

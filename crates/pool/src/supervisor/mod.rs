@@ -81,6 +81,8 @@ struct Entry {
     configuration: Option<String>,
     report: watch::Receiver<Report>,
     stop: watch::Sender<bool>,
+    /// Closed when the process that this one replaces has ended.
+    predecessor: watch::Receiver<()>,
     task: JoinHandle<()>,
 }
 
@@ -144,6 +146,12 @@ impl Supervisor {
         entry.stop.send_replace(true);
         let again = self.start(entry.spec, entry.configuration, Some(entry.task));
         entries.insert(key.clone(), again);
+    }
+
+    /// Waits until the process that [`Self::restart`] was to end is gone.
+    pub(crate) async fn predecessor_ended(&self, key: &Key) {
+        let Some(mut predecessor) = self.entries.lock().get(key).map(|entry| entry.predecessor.clone()) else { return };
+        let _closed = predecessor.changed().await;
     }
 
     /// Follows the configuration until dropped.
@@ -273,14 +281,16 @@ impl Supervisor {
         let (ports, portmap) = (Arc::clone(&self.ports), Arc::clone(&self.portmap));
         let admission = self.admission.get().cloned();
         let keeper = process::Keeper::new(spec.clone(), ports, portmap, admission, report, stopped);
+        let (is_awaited, predecessor) = watch::channel(());
         let task = tokio::spawn(async move {
             // The predecessor's socket and port must be free first.
             if let Some(before) = before {
                 let _ = before.await;
             }
+            drop(is_awaited);
             keeper.keep().await;
         });
-        Entry { spec, configuration, report: reported, stop, task }
+        Entry { spec, configuration, report: reported, stop, predecessor, task }
     }
 
     /// Writes the process's volfile, and returns whether it is in place. A file with the same text is not rewritten, so
