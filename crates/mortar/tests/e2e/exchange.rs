@@ -184,7 +184,12 @@ fn both_disks_are_exchanged_in_turn() -> Result<()> {
     gets_mail(gfs2)?;
     let is_filled = || gfs2.ok("test ! -e /srv/gfs/new/.glusterfs/mortar/aside").is_ok();
     ensure!(wait::until(HEAL_LIMIT, is_filled), "the new brick is not filled");
+    // The new brick answers later than the mount would wait for the old one.
+    let hook = "add chain inet late out { type filter hook output priority 0; }";
+    let rule = "add rule inet late out tcp dport != 24007 tcp flags == syn reject with tcp reset";
+    kolab.ok(&format!("nft 'add table inet late; {hook}; {rule}'"))?;
     replace_without_heal(&lab, "gfs1")?;
+    kolab.ok("sleep 5 && nft delete table inet late")?;
     gets_mail(gfs1)?;
     kolab.ok("touch /run/stop")?;
     ensure!(writer.wait()?.success(), "a delivery has failed\n{}", cluster::logs(kolab));
@@ -193,7 +198,8 @@ fn both_disks_are_exchanged_in_turn() -> Result<()> {
 
 #[test]
 fn the_first_disk_is_exchanged_after_the_second() {
-    if needs::met("the_first_disk_is_exchanged_after_the_second", &needs::LAB) {
+    let wanted = [&needs::LAB[..], &[needs::Need::Program("nft", "nftables")]].concat();
+    if needs::met("the_first_disk_is_exchanged_after_the_second", &wanted) {
         cluster::must(both_disks_are_exchanged_in_turn());
     }
 }

@@ -269,11 +269,10 @@ fn goes_on_waiting(switch: &Arc<Switch>, is_hard: bool) -> impl Fn(&Context, Dur
     let switch = Arc::clone(switch);
     move |ctx, waited| {
         let lacks_volfile = switch.is_outdated();
-        let is_awaited = |brick: &Arc<BrickClient>| {
-            brick.is_awaited(waited) || switch.awaits_new(brick) || lacks_volfile && waited < brick.patience()
-        };
+        let is_awaited =
+            |brick: &Arc<BrickClient>| brick.is_awaited(waited) || lacks_volfile && waited < brick.patience();
         ctx.pid != Pid::default()
-            && (is_hard || switch.graph().bricks().iter().any(is_awaited))
+            && (is_hard || switch.awaits_new_brick(waited) || switch.graph().bricks().iter().any(is_awaited))
             && !ctx.thread.is_some_and(signals::is_killed)
     }
 }

@@ -80,6 +80,10 @@ impl Plan {
         if plan.bricks.is_empty() { Err(GraphError::Empty) } else { Ok(plan) }
     }
 
+    pub(crate) fn new_bricks(&self) -> &[Arc<BrickClient>] {
+        &self.fresh
+    }
+
     /// Waits at most `timeout` for the new bricks. Returns true if all are up.
     pub async fn wait_new_up(&self, timeout: Duration) -> bool {
         wait::all_up(&self.fresh, timeout).await

@@ -3,7 +3,7 @@
 //! While no server gives one, the bricks say whether the volume has grown, and requests fail if it has.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use mortar_client::BrickClient;
@@ -45,8 +45,8 @@ pub(super) struct Absences {
     pub(super) bricks_answer: parking_lot::Mutex<Option<BricksAnswer>>,
     /// When this mount has last taken up new subvolumes.
     pub(super) grown_at: parking_lot::Mutex<Option<Instant>>,
-    /// The graph is no longer the mount's first one.
-    pub(super) has_switched: AtomicBool,
+    /// The bricks that later volfiles have added, each with the time of its volfile.
+    newcomers: parking_lot::Mutex<Vec<(Instant, Weak<BrickClient>)>>,
     /// Held by the request that fetches the volfile for all.
     catching_up: tokio::sync::Mutex<()>,
 }
@@ -57,6 +57,12 @@ impl Absences {
     pub(super) fn delays(&self, request: &Request) -> Option<Instant> {
         let Request::Mkdir(_) = request else { return None };
         self.grown_at.lock().map(|at| at + OTHERS_FOLLOW_WITHIN).filter(|until| *until > Instant::now())
+    }
+
+    pub(super) fn expect(&self, bricks: &[Arc<BrickClient>]) {
+        let mut newcomers = self.newcomers.lock();
+        newcomers.retain(|(_, brick)| brick.strong_count() > 0);
+        newcomers.extend(bricks.iter().map(|brick| (Instant::now(), Arc::downgrade(brick))));
     }
 
     pub(super) fn note(&self) {
@@ -97,12 +103,12 @@ impl Switch {
         Ok(())
     }
 
-    /// Whether the brick may belong to a new subvolume and be starting. The graph does not wait long for these. Or it
-    /// has just come up in the place of another one, for which calls were waiting.
-    pub fn awaits_new(&self, brick: &BrickClient) -> bool {
-        let absences = &self.core.absences;
-        let may_be_starting = absences.grown_at.lock().is_some_and(|at| at.elapsed() < brick.patience());
-        brick.is_new() && (may_be_starting || brick.is_up() && absences.has_switched.load(Ordering::Acquire))
+    /// Whether a call that has `waited` goes on waiting for an added brick, which may be starting. The brick need not
+    /// be in the graph yet.
+    pub fn awaits_new_brick(&self, waited: Duration) -> bool {
+        self.core.absences.newcomers.lock().iter().any(|(added, brick)| {
+            brick.upgrade().is_some_and(|brick| brick.is_new() && added.elapsed().max(waited) < brick.patience())
+        })
     }
 
     /// Whether the volume has bricks that this mount does not know, and no server gives it the volfile with them.

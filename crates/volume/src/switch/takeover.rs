@@ -65,6 +65,7 @@ impl Switch {
             return Ok(Taken::Unchanged);
         }
         let plan = before.plan(volfile)?;
+        self.core.absences.expect(plan.new_bricks());
         let has_grown = absence::has_grown(before.volfile(), volfile);
         if !plan.wait_new_up(if has_grown { absence::NEW_SUBVOLUMES_WITHIN } else { self.limits.connect }).await {
             tracing::warn!("not all new bricks can be reached; the changed volume is used without them until they can");
@@ -82,7 +83,6 @@ impl Switch {
         if has_grown {
             *core.absences.grown_at.lock() = Some(tokio::time::Instant::now());
         }
-        core.absences.has_switched.store(true, Ordering::Release);
         core.graph.store(Arc::new(after));
         *core.absences.bricks_answer.lock() = None;
         core.tell(Upcall::BricksChanged);
