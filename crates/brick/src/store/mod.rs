@@ -67,7 +67,7 @@ pub struct AtRest {
 
 struct Background {
     _health: Option<HealthCheck>,
-    _janitor: Option<Janitor>,
+    janitor: Option<Janitor>,
 }
 
 impl Background {
@@ -75,7 +75,7 @@ impl Background {
         let options = brick.tree.settings.get();
         Self {
             _health: health::start(brick.tree.root.clone(), &options),
-            _janitor: landfill::start(Arc::downgrade(&brick.landfill), options.landfill_purge_interval),
+            janitor: landfill::start(Arc::downgrade(&brick.landfill), options.landfill_purge_interval),
         }
     }
 }
@@ -173,6 +173,15 @@ impl Fops for Store {
         // The last close of a removed file frees it, and a sync may go to the intent log.
         let is_change = request.effect().is_change() || matches!(request, Request::Release(_) | Request::Fsync(_));
         let pass = if is_change { Some(self.pass_barrier().await) } else { None };
+        if matches!(&request, Request::Rmdir(rmdir) if rmdir.flags & fops::remove::FLAG_TREE != 0) {
+            let reply = self.brick.perform(ctx, request)?;
+            drop(pass);
+            let emptied = self.background.lock().janitor.as_ref().map(Janitor::hurry);
+            if let Some(emptied) = emptied {
+                emptied.await;
+            }
+            return Ok(reply);
+        }
         if !self.may_block(&request) {
             return self.brick.perform(ctx, request);
         }

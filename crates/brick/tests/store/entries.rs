@@ -440,6 +440,20 @@ fn a_whole_tree_is_thrown_away_with_its_handles() {
 }
 
 #[test]
+fn the_links_in_a_removed_tree_go_without_waiting_for_the_janitors_interval() {
+    let Some(brick) = Brick::new() else { return };
+    let landfill_purge_interval = Some(std::time::Duration::from_secs(3600));
+    let brick =
+        brick.reopened_as(|root| mortar_brick::store::StoreOptions { landfill_purge_interval, ..options(root) });
+    let tree = brick.mkdir(Gfid::ROOT, "tree").expect("it is new");
+    let file = brick.create(tree, "f", b"x").expect("it is new");
+    brick.link(file, Gfid::ROOT, "moved").expect("it is new");
+    brick.call(Rmdir { parent: Gfid::ROOT, flags: 1, name: bytes("tree"), xdata: None }).expect("it goes");
+    let has_one_link = || brick.stat(file).map(|stat| stat.nlink) == Ok(1);
+    assert!(mortar_testkit::wait::until(std::time::Duration::from_secs(60), has_one_link));
+}
+
+#[test]
 fn a_listing_goes_on_by_another_fd_and_from_the_start() {
     let Some(brick) = Brick::new() else { return };
     let dir = brick.mkdir(Gfid::ROOT, "d").expect("it is new");

@@ -36,7 +36,7 @@ pub(crate) enum LastName {
 }
 
 /// RMDIR's flag to throw away a whole tree.
-const FLAG_TREE: i32 = 1;
+pub(crate) const FLAG_TREE: i32 = 1;
 
 /// Removes entries.
 pub(crate) struct Removals<'a> {

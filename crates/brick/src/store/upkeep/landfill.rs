@@ -16,17 +16,30 @@ use crate::tree::Tree;
 use crate::tree::handle_path::{HandlePath, hidden_path};
 use crate::tree::resolve::{gfid_of, is_dir};
 
+/// How long RMDIR waits until its tree is taken apart. The healer that sends it holds a lock meanwhile.
+const REMOVAL_WAITS: Duration = Duration::from_millis(250);
+
 /// Ends the janitor when dropped.
 pub(crate) struct Janitor {
-    _stop: mpsc::Sender<()>,
+    /// Each message asks for a round, and is dropped at its end.
+    rounds: mpsc::Sender<mpsc::Sender<()>>,
+}
+
+impl Janitor {
+    /// Has the landfill emptied now, because a name in it still counts as a link of a file that lives on elsewhere.
+    pub(crate) fn hurry(&self) -> impl Future<Output = ()> + use<> {
+        let (round, ended) = mpsc::channel();
+        drop(self.rounds.send(round));
+        async move { drop(tokio::task::spawn_blocking(move || ended.recv_timeout(REMOVAL_WAITS)).await) }
+    }
 }
 
 /// Starts the janitor's thread. It keeps the brick open only while it works.
 pub(crate) fn start(landfill: Weak<Landfill>, interval: Option<Duration>) -> Option<Janitor> {
     let interval = interval?;
-    let (stop, stopped) = mpsc::channel();
+    let (rounds, asked) = mpsc::channel();
     let started = std::thread::Builder::new().name("landfill".to_owned()).spawn(move || {
-        while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+        while let _round @ (Ok(_) | Err(RecvTimeoutError::Timeout)) = asked.recv_timeout(interval) {
             let Some(landfill) = landfill.upgrade() else { return };
             if let Err(errno) = landfill.empty() {
                 tracing::warn!(%errno, "cannot empty the landfill; tried again later");
@@ -37,7 +50,7 @@ pub(crate) fn start(landfill: Weak<Landfill>, interval: Option<Duration>) -> Opt
         tracing::warn!(%error, "cannot start the landfill's janitor");
         return None;
     }
-    Some(Janitor { _stop: stop })
+    Some(Janitor { rounds })
 }
 
 /// What becomes of the handles of what is removed.
