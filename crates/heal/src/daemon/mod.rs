@@ -155,19 +155,27 @@ impl Daemon {
         let sections = sections(&volfile, &identity, port).map_err(|error| error.to_string())?;
         let mut volumes = self.volumes.lock();
         let volume = volumes.get_mut(name).ok_or("the volume is not under care")?;
+        // The sets may have other numbers now, so an unfinished full heal begins again on all.
+        let owes_walk = volume.workers.iter().any(|(worker, _)| worker.owes_walk());
         for (_, task) in volume.workers.drain(..) {
             task.abort();
         }
         text.clone_into(&mut volume.volfile);
-        volume.workers =
-            sections.into_iter().filter(|section| section.enabled).map(|section| self.start(section)).collect();
+        volume.workers = sections
+            .into_iter()
+            .filter(|section| section.enabled)
+            .map(|section| self.start(section, owes_walk))
+            .collect();
         tracing::info!(volume = name, sets = volume.workers.len(), "healing");
         Ok(())
     }
 
-    fn start(&self, mut section: Section) -> (Arc<Worker>, AbortHandle) {
+    fn start(&self, mut section: Section, owes_walk: bool) -> (Arc<Worker>, AbortHandle) {
         section.witness = section.witness.map(|pool| pool.asked_at(&self.server));
         let worker = Worker::new(section, self.options.node_uuid);
+        if owes_walk {
+            worker.inherit_walk();
+        }
         let task = tokio::spawn(Arc::clone(&worker).run());
         (worker, task.abort_handle())
     }

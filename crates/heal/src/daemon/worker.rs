@@ -1,5 +1,6 @@
 //! The healer of one set: when it sweeps, and what it does after a sweep.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
@@ -23,7 +24,7 @@ use crate::Error;
 use crate::daemon::history::History;
 use crate::daemon::outcome::Outcome;
 use crate::daemon::report::report;
-use crate::index::Index;
+use crate::index::{self, Index};
 use crate::sweep::{Progress, Summary, any_left, full_sweep, index_sweep_sparing};
 use crate::under_way::UnderWay;
 use crate::volfile::Section;
@@ -109,6 +110,16 @@ impl Worker {
             self.full.store(true, Ordering::Relaxed);
         }
         self.wake.0.notify_one();
+    }
+
+    /// Whether a full heal was asked for and has not ended.
+    pub(super) fn owes_walk(&self) -> bool {
+        self.full.load(Ordering::Relaxed) || self.walks_left.load(Ordering::Relaxed) > 0
+    }
+
+    /// Walks the tree in the place of a replaced worker, even if another node would be chosen now.
+    pub(super) fn inherit_walk(&self) {
+        self.walks_left.store(WALKS_MAX, Ordering::Relaxed);
     }
 
     pub(super) async fn report(&self) -> NodeProgress {
@@ -229,6 +240,11 @@ impl Worker {
         let homes = self.homes().await?;
         let local: ChildSet = homes.iter().filter(|(_, node)| *node == self.node).map(|(child, _)| *child).collect();
         if local.is_empty() {
+            if self.set.are_all_up() {
+                // This node has no brick in the set, so the walk is another's.
+                self.full.store(false, Ordering::Relaxed);
+                self.walks_left.store(0, Ordering::Relaxed);
+            }
             return Ok(Summary::default());
         }
         // One node walks the tree, the one with the greatest uuid, as among GlusterFS's daemons.
@@ -248,7 +264,7 @@ impl Worker {
             self.set.tidy().await?;
         }
         if summary.left.iter().all(|(_, error)| needs_a_person(error)) {
-            self.end_fillings(local).await;
+            self.end_fillings(local, &summary).await;
         }
         // Only entries that may heal automatically are worth another sweep soon. Split-brain is not.
         summary.left.extend(walked?.left);
@@ -273,8 +289,8 @@ impl Worker {
         walked
     }
 
-    /// Clears the "filling" mark of new bricks that this node's copies no longer accuse of anything.
-    async fn end_fillings(&self, local: ChildSet) {
+    /// Clears the "filling" mark of new bricks that no copy accuses of anything but what `swept` has left.
+    async fn end_fillings(&self, local: ChildSet, swept: &Summary) {
         let session = Calls::new(&*self.set);
         let name = || Bytes::from_static(keys::FILLING.as_bytes());
         let mut filling = ChildSet::NONE;
@@ -293,6 +309,8 @@ impl Worker {
         } else {
             // A clean sweep does not prove it: that may have ended before the new brick was accused.
             !filling.is_empty() && !witnesses.is_empty() && self.set.misses_nothing(witnesses, filling).await
+                // A brick that was away has no marks on what the heal has made meanwhile.
+                && lists_no_more(&session, session.there.minus(local).minus(filling), swept).await
         };
         if !is_filled {
             return;
@@ -334,6 +352,18 @@ impl Worker {
     }
 }
 
+/// Whether `children` accuse others only of what the sweep has left, too.
+async fn lists_no_more(session: &Calls<'_>, children: ChildSet, swept: &Summary) -> bool {
+    let left: HashSet<Gfid> = swept.left.iter().map(|(gfid, _)| *gfid).collect();
+    for child in children.iter() {
+        let listed = index::entries(session, child, Index::Xattrop).await;
+        if !listed.is_ok_and(|listed| listed.iter().all(|gfid| left.contains(gfid))) {
+            return false;
+        }
+    }
+    true
+}
+
 /// Whether an inode stays as it is until an admin decides.
 const fn needs_a_person(error: &Error) -> bool {
     matches!(error, Error::SplitBrain(_) | Error::OnlyArbiterIsGood)
@@ -344,20 +374,22 @@ mod tests {
     use mortar_fakes::local::{DirectConnection, DirectoryBrick, VOLUME_ID};
     use mortar_logic::heal::Resolve;
     use mortar_logic::heal::blocks::Algorithm;
-    use mortar_logic::replicate::changelog::Keys;
-    use mortar_types::Fops;
+    use mortar_logic::replicate::changelog::{Changelog, Keys};
+    use mortar_sys::brick_state::{Joining, is_whole, mark_joining};
+    use mortar_types::fop::{Mkdir, Xattrop, XattropOp};
+    use mortar_types::{Dict, Fops, Value};
     use mortar_volume::pace::Slots;
 
     use super::*;
     use crate::ReplicaSet;
 
-    /// The worker of the second brick's node, which has the greater uuid and so walks the tree.
+    /// The worker of the second brick's node, which of two has the greater uuid and so walks the tree.
     fn walker(connections: &[Arc<DirectConnection>]) -> Arc<Worker> {
         let children: Vec<_> = connections.iter().map(|brick| Arc::clone(brick) as Arc<dyn Fops>).collect();
         let set = ReplicaSet {
             name: "v-replicate-0".to_owned(),
             children: children.into(),
-            keys: Keys::new(vec!["v-client-0".to_owned(), "v-client-1".to_owned()]),
+            keys: Keys::new((0..connections.len()).map(|at| format!("v-client-{at}")).collect::<Vec<_>>()),
             volume_id: VOLUME_ID.0,
             arbiter: None,
             quorum: None,
@@ -408,5 +440,25 @@ mod tests {
             sweep_losing(&worker, &connections[0]).await;
         }
         assert_eq!(walks(&worker), 2 + 5);
+    }
+
+    #[tokio::test]
+    async fn a_new_brick_is_not_whole_while_another_nodes_brick_accuses_it() {
+        let bricks = [0, 1, 2].map(DirectoryBrick::new);
+        mark_joining(&bricks[2].root, Joining::Added).expect("a brick");
+        let new = DirectoryBrick::open(&bricks[2].root, 2, VOLUME_ID);
+        let worker = walker(&[&bricks[0], &bricks[1], &new].map(DirectoryBrick::connect));
+        let (calls, gfid) = (Calls::new(&*worker.set), Gfid::random());
+        let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
+        let mkdir = Mkdir { parent: Gfid::ROOT, mode: 0o755, umask: 0, name: "d".into(), xdata };
+        assert!(calls.failures(calls.there, |_| mkdir.clone()).await.is_empty());
+        for count in [1, -1_i32] {
+            let mark = Value::ptr(Changelog([count.cast_unsigned(); 3]).to_bytes().to_vec());
+            let dict = Some(Dict::new().with("trusted.afr.v-client-2", mark));
+            let request = Xattrop { gfid, op: XattropOp::AddArray, dict, xdata: None };
+            calls.must(SubvolId(0), request).await.expect("takes the mark");
+            worker.sweep().await.expect("all bricks are up");
+            assert_eq!(is_whole(&new.root), count < 0);
+        }
     }
 }

@@ -311,7 +311,8 @@ impl NameHeal<'_> {
         let Some(from) = plan.from else { return healed };
         let Some(model) = found.inodes[from].as_ref() else { return healed };
         let sinks = plan.create.filter(|sink| !healed.failures.iter().any(|(child, _)| *child == sink));
-        let witnesses = witnesses(self.direction, from, &found.seen);
+        // Also copies whose directory is no source: any of them may be the last one left beside the empty inode.
+        let witnesses = self.session.there.filter(|child| found.seen[child] == found.seen[from]);
         let NameHeal { session, dir, name, beside, tentative, .. } = self;
         let is_among_equals = self.direction.is_among_equals(session.there);
         let maker = create::Maker { session, dir, name, beside, from, model, witnesses, is_among_equals, tentative };
@@ -321,17 +322,5 @@ impl NameHeal<'_> {
         healed.follow = created.new.then_some(model.stat.gfid);
         healed.linked = created.linked.iter().map(|child| (child, model.stat.gfid)).collect();
         healed
-    }
-}
-
-/// The children that must record a new inode as empty before it is made.
-fn witnesses(direction: &EntryDecision, from: SubvolId, seen: &SubvolMap<NameOnChild>) -> ChildSet {
-    let is_right = |child: SubvolId| seen[child] == seen[from];
-    match direction {
-        EntryDecision::Follow { sources, .. } if sources.contains(from) => sources.filter(is_right),
-        // A sink has the last name of a file.
-        EntryDecision::Follow { sinks, .. } => sinks.filter(is_right),
-        EntryDecision::Merge { children, .. } => children.filter(is_right),
-        EntryDecision::Clean => ChildSet::NONE,
     }
 }

@@ -3,10 +3,14 @@
 use std::path::Path;
 use std::process::Command;
 
+use mortar_heal::entry::Scope;
+use mortar_heal::inode;
+use mortar_heal::sweep::{Progress, index_sweep};
+use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_set::SetLayer as _;
 use mortar_sys::brick_state::{Joining, mark_joining};
-use mortar_types::fop::{Getxattr, Lookup};
-use mortar_types::{Context, Errno, Gfid, keys};
+use mortar_types::fop::{Getxattr, Lookup, Xattrop, XattropOp};
+use mortar_types::{ChildSet, Context, Errno, Gfid, SubvolMap, keys};
 
 use mortar_fakes::local::{DirectoryBrick, VOLUME_ID};
 
@@ -102,4 +106,33 @@ async fn a_client_sees_a_brick_that_is_being_filled_as_one_that_misses_everythin
     assert_eq!(found.map_err(|failure| failure.errno).err(), Some(Errno::ENOENT));
     let filling = Getxattr { gfid: Gfid::ROOT, name: Some(keys::FILLING.into()), xdata: None };
     assert!(mortar_types::Fops::call(&**brick, &ctx, filling.into()).await.is_ok());
+}
+
+/// The dirty mark of a new brick's root makes the heal follow one of the two good copies.
+#[tokio::test]
+async fn the_filling_goes_on_from_the_second_copy_if_the_first_is_lost() {
+    if !crate::can_run() {
+        return;
+    }
+    let pair = Cluster::new(2);
+    Files(&pair.client.top).mkdir("d").await.unwrap();
+    Files(&pair.client.top).create("d/mail", b"text").await.unwrap();
+    pair.client.replicate.quiesce().await;
+    let (first, second) = (&pair.bricks[0].root, &pair.bricks[1].root);
+    let bricks = vec![
+        DirectoryBrick::open(first, 0, VOLUME_ID),
+        DirectoryBrick::open(second, 1, VOLUME_ID),
+        DirectoryBrick::new(2),
+    ];
+    let cluster = Cluster::over("v", VOLUME_ID, bricks).keeping(pair);
+    cluster.accuse(0, 2).await;
+    cluster.accuse(1, 2).await;
+    let dirty = Changelog::in_slot(Slot::Entry, 1);
+    let dict = Some(cluster.set().keys.xattrop(&SubvolMap::filled(3, Changelog::CLEAN), dirty));
+    let mark = Xattrop { gfid: Gfid::ROOT, op: XattropOp::AddArray, dict, xdata: None };
+    mortar_types::Fops::call(&*cluster.healer[2], &Context::default(), mark.into()).await.unwrap();
+    inode::heal(&cluster.set(), Gfid::ROOT, Scope::Changed).await.unwrap();
+    cluster.healer[0].cut();
+    index_sweep(&cluster.set(), ChildSet::all(3), &Progress::default()).await.unwrap();
+    assert_eq!(std::fs::read(cluster.bricks[2].root.join("d/mail")).ok().as_deref(), Some(&b"text"[..]));
 }

@@ -222,3 +222,18 @@ fn names_change_while_one_of_three_copies_is_new_and_another_is_behind() {
         in_fresh_mount(&lab, "ls {1..6}/t/e")
     });
 }
+
+#[test]
+fn a_full_heal_outlasts_a_changed_option() {
+    run("a_full_heal_outlasts_a_changed_option", || {
+        let lab = started("replica 2 @a @b")?;
+        in_fresh_mount(&lab, "mkdir d && echo text > d/mail")?;
+        let gfs1 = lab.host("gfs1");
+        // The walk has to pass these files, which no mount has seen, before it gets to the mail.
+        gfs1.ok("find /srv/gfs/b -samefile /srv/gfs/b/d/mail -delete && touch /srv/gfs/a/{1..1000}")?;
+        volume(&lab, "heal imap0 full")?;
+        volume(&lab, "set imap0 cluster.heal-timeout 500")?;
+        ensure!(wait::until(HEAL_LIMIT, || gfs1.ok("grep text /srv/gfs/b/d/mail").is_ok()), "the walk has ended early");
+        Ok(())
+    });
+}
