@@ -125,6 +125,8 @@ impl Plan {
             self.works.is_empty(),
             self.has(Mark::NeedsReplicas) && self.setup.layout.copies() == 1,
             self.has(Mark::NeedsMover) && !(first.event.has(Mark::Moves) && overlap),
+            self.has(Mark::AddsCopy) && self.setup.layout.copies() > 2,
+            overlap && first.event.has(Mark::AddsCopy) && second.event.has(Mark::AddsCopy),
             first.event.has(Mark::NeedsOlder) && second.event.has(Mark::NeedsOlder),
             overlap && both(Harm::Mount) && first.aim.client == second.aim.client,
         ];
@@ -256,9 +258,9 @@ mod tests {
     }
 
     #[test]
-    fn every_two_events_meet_within_400_rounds() {
+    fn every_two_events_meet_within_530_rounds() {
         let names = |plan: Plan| BTreeSet::from(plan.blows.map(|blow| blow.event.name));
-        let met: BTreeSet<_> = Schedule::new(&settings("--older old")).take(460).map(names).collect();
+        let met: BTreeSet<_> = Schedule::new(&settings("--older old")).take(530).map(names).collect();
         for one in EVENTS {
             for other in EVENTS.iter().filter(|other| other.name != one.name && !other.has(Mark::NeedsMover)) {
                 let can_meet = !one.has(Mark::NeedsMover) || other.has(Mark::Moves);

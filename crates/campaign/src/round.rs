@@ -88,6 +88,9 @@ fn begin(cluster: &Cluster, plan: &Plan, crew: &mut Crew) -> Result<()> {
     }
     crew.start(Phase::Prepare, &plan.hosts[..1])?;
     crew.finish()?;
+    for blow in plan.blows.iter().filter(|blow| blow.event.has(Mark::NeedsBackup)) {
+        event::back_up(cluster, blow.aim.server)?;
+    }
     // A heal that is left over would be a third event.
     cluster.await_whole(cluster.settings.patience())?;
     crew.start(Phase::Run, &plan.hosts)?;

@@ -79,6 +79,12 @@ impl Cluster {
         host.fail_disk()
     }
 
+    /// Runs a line that no other event must interrupt by taking the server's disk.
+    pub(crate) fn run_on_disk(&self, server: usize, line: &str) -> Result<String> {
+        let _no_other_event = self.condition(server);
+        self.run(self.server(server), line)
+    }
+
     pub(crate) fn bring_up(&self, server: usize) -> Result<()> {
         let mut condition = self.condition(server);
         condition.down -= 1;

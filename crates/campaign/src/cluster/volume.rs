@@ -59,7 +59,10 @@ impl Cluster {
         let bricks: Vec<String> =
             info.split_whitespace().filter(|word| word.contains(":/")).map(str::to_owned).collect();
         ensure!(!bricks.is_empty(), "`volume info` names no brick:\n{info}");
-        Ok(bricks.chunks(self.setup.layout.copies()).map(<[String]>::to_vec).collect())
+        // "2 x 3 = 6", or "3" without replicas.
+        let counts = info.split_once("Number of Bricks: ").and_then(|(_, counts)| counts.split_whitespace().next());
+        let sets: usize = counts.context("`volume info` counts no bricks")?.parse()?;
+        Ok(bricks.chunks(bricks.len() / sets).map(<[String]>::to_vec).collect())
     }
 
     /// The host and the path of a brick.

@@ -22,10 +22,10 @@ pub(crate) fn provide_two_sets(cluster: &Cluster) -> Result<()> {
 }
 
 fn add_set(cluster: &Cluster, first_server: usize) -> Result<()> {
-    let layout = cluster.setup.layout;
-    let set: Vec<String> =
-        (0..layout.copies()).map(|at| cluster.new_brick((first_server + at) % layout.bricks())).collect();
-    bring_in(cluster, &set[0], "add-brick", &set.join(" "))
+    let (copies, servers) = (cluster.sets()?[0].len(), cluster.setup.layout.bricks());
+    let set: Vec<String> = (0..copies).map(|at| cluster.new_brick((first_server + at) % servers)).collect();
+    let force = if copies > servers { " force" } else { "" };
+    bring_in(cluster, &set[0], "add-brick", &(set.join(" ") + force))
 }
 
 /// Repeats a command until the volume has `brick`. A command that has failed may still have taken effect.
@@ -100,4 +100,28 @@ pub(super) fn exchange(stage: &Stage) -> Result<()> {
 pub(super) fn replace(stage: &Stage) -> Result<()> {
     let (old, new) = (aimed_brick(stage)?, stage.cluster.new_brick(stage.aim.server));
     bring_in(stage.cluster, &new, "replace-brick", &format!("{old} {new} commit force")).context(Declined)
+}
+
+/// Each new brick lies beside the one that it replaces in the end, so that later rounds find the usual layout.
+pub(super) fn add_copy(stage: &Stage) -> Result<()> {
+    let (cluster, copies) = (stage.cluster, stage.cluster.setup.layout.copies());
+    let suffix = format!("-{:x}", stage.aim.seed % 0x1000);
+    let new: Vec<String> = cluster.sets()?.iter().map(|set| set[stage.aim.server % copies].clone() + &suffix).collect();
+    bring_in(cluster, &new[0], "add-brick", &format!("replica {} {} force", copies + 1, new.join(" ")))
+        .context(Declined)?;
+    stage.hold();
+    // The command must refuse until the bricks that stay have everything.
+    insist(3 * cluster.settings.patience(), || {
+        let sets = cluster.sets()?;
+        if sets[0].len() == copies {
+            return Ok(());
+        }
+        let old: Vec<&str> = sets.iter().filter_map(|set| first_on_last_host(set)).collect();
+        cluster.volume("remove-brick", &format!("replica {copies} {} force", old.join(" "))).map(drop)
+    })
+}
+
+fn first_on_last_host(set: &[String]) -> Option<&str> {
+    let host = set.last()?.split(':').next();
+    set.iter().map(String::as_str).find(|brick| brick.split(':').next() == host)
 }

@@ -1,12 +1,14 @@
-//! Disks that refuse their work while the bricks on them run.
+//! Disks that refuse their work while the bricks on them run, or that go back in time.
 
 use anyhow::{Context, Result};
 
 use super::{Declined, Stage};
-use crate::cluster::insist;
+use crate::cluster::processes::Role;
 use crate::cluster::servers::Downfall;
+use crate::cluster::{Cluster, insist};
 
 const FILLERS: &str = "/srv/gfs/filler";
+const BACKUP: &str = "/srv/gfs/backup";
 
 pub(super) fn fail(stage: &Stage) -> Result<()> {
     stage.cluster.fail_disk(stage.aim.server).context(Declined)?;
@@ -25,4 +27,24 @@ pub(super) fn fill(stage: &Stage) -> Result<()> {
     let free = format!("mountpoint -q /srv/gfs && ls /srv/gfs >/dev/null && rm -f {FILLERS}-* && sync -f /srv/gfs");
     insist(cluster.settings.patience(), || cluster.run(host, &free))?;
     filled.map(drop).context(Declined)
+}
+
+/// Copies the server's bricks while it is stopped. Their next start makes them newer than the copies.
+pub(crate) fn back_up(cluster: &Cluster, server: usize) -> Result<()> {
+    cluster.await_whole(cluster.settings.patience())?;
+    cluster.take_down(server, Downfall::Stop(Role::OF_SERVER))?;
+    let copy = format!("rm -rf {BACKUP} && mkdir {BACKUP} && cp -a /srv/gfs/brick* {BACKUP} && sync -f /srv/gfs");
+    let copied = cluster.run_on_disk(server, &copy);
+    cluster.bring_up(server)?;
+    copied.map(drop)
+}
+
+pub(super) fn restore(stage: &Stage) -> Result<()> {
+    let (cluster, server) = (stage.cluster, stage.aim.server);
+    cluster.take_down(server, Downfall::Kill(Role::OF_SERVER))?;
+    let put_back = "for brick in $(ls); do rm -rf ../$brick && mv $brick .. || exit; done";
+    let restored = cluster.run_on_disk(server, &format!("cd {BACKUP} && {put_back} && sync -f ."));
+    stage.hold();
+    cluster.bring_up(server)?;
+    restored.map(drop).context(Declined)
 }

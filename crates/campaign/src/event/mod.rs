@@ -13,12 +13,13 @@ use anyhow::Result;
 
 use crate::clock::Seconds;
 pub(crate) use bricks::provide_two_sets;
+pub(crate) use disks::back_up;
 pub(crate) use stage::{Declined, Stage};
 
 #[rustfmt::skip]
 pub(crate) static EVENTS: &[Event] = {
     use Harm::{AllServers, ClientLink, Disk, EachServer, Mount, Network, Nothing, Server};
-    use Mark::{Moves, NeedsMover, NeedsOlder, NeedsReplicas, NeedsTwoSets};
+    use Mark::{AddsCopy, Moves, NeedsBackup, NeedsMover, NeedsOlder, NeedsReplicas, NeedsTwoSets};
     &[
         row("kill-brick", Server, &[], crashes::brick, "A server's bricks are killed, and its daemon starts them again"),
         row("kill-daemon", Server, &[], crashes::daemon, "A server's daemon is killed"),
@@ -48,6 +49,8 @@ pub(crate) static EVENTS: &[Event] = {
         row("shrink", Nothing, &[Moves, NeedsTwoSets], bricks::shrink, "A replica set is emptied and removed, often just after a new one has come"),
         row("exchange-disk", Disk, &[NeedsReplicas], bricks::exchange, "A brick starts empty after reset-brick"),
         row("replace-brick", Disk, &[NeedsReplicas], bricks::replace, "A new brick takes the place of another"),
+        row("restore-disk", Disk, &[NeedsReplicas, NeedsBackup], disks::restore, "A server's bricks go back to the round's start"),
+        row("add-copy", EachServer, &[AddsCopy], bricks::add_copy, "Each replica set gets one more copy, and then loses an old one"),
         row("volume-set", Nothing, &[], options::of_mounts, "Options change, and with them the mounts' graphs"),
         row("throttle", Nothing, &[], options::of_jobs, "The pace of movers and healers changes"),
         row("squash", Nothing, &[], options::squash, "All users are squashed for a while"),
@@ -112,6 +115,10 @@ pub(crate) enum Mark {
     /// It can only strike during an event that moves.
     NeedsMover,
     NeedsReplicas,
+    /// The aimed server's bricks are saved before the work begins.
+    NeedsBackup,
+    /// The replica count is one higher for a while.
+    AddsCopy,
     NeedsTwoSets,
     /// The servers begin with the older program.
     NeedsOlder,
