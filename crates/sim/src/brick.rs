@@ -10,7 +10,9 @@ use mortar_brick::server::{LeadRole, Root, perform_all};
 use mortar_brick::upcall::{self, BACK_WITHIN, Newcomer, PromiseLayer};
 use mortar_fakes::disk::Disk;
 use mortar_logic::locks::{Config, MountId};
-use mortar_types::{ClientId, Context, Errno, Fops, Outcome, PROMISED_FOR, Reply, Request, Upcall, UpcallSink, keys};
+use mortar_types::{
+    ClientId, Context, Errno, Fops, Outcome, PROMISED_FOR, Pid, Reply, Request, Upcall, UpcallSink, keys,
+};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -40,6 +42,9 @@ pub struct Brick {
     next_client: AtomicU64,
     next_mount: AtomicU64,
     has_power: AtomicBool,
+    is_in_service: AtomicBool,
+    /// The disk had yet to be filled when the last process began.
+    pub(crate) was_filling: AtomicBool,
     make_lead: Mutex<Option<MakeLead>>,
     /// Set while replies of the lead are lost.
     pub(crate) lost_replies: Mutex<Option<LostReplies>>,
@@ -101,6 +106,8 @@ impl Brick {
             next_client,
             next_mount,
             has_power,
+            is_in_service: AtomicBool::new(true),
+            was_filling: AtomicBool::new(false),
             make_lead: Mutex::default(),
             lost_replies: Mutex::default(),
         };
@@ -117,9 +124,29 @@ impl Brick {
         self.process.lock().is_some()
     }
 
+    pub(crate) fn answers(&self) -> bool {
+        self.is_running() && !self.standstill.is_set()
+    }
+
+    /// `reset-brick`: a brick that is out of service does not run.
+    pub(crate) fn set_in_service(&self, serves: bool) {
+        self.is_in_service.store(serves, Ordering::Relaxed);
+        if serves { self.start() } else { self.kill(false) }
+    }
+
+    /// A request of the pool's daemon, which no fault of the network strikes.
+    pub(crate) async fn call_as_daemon(&self, request: Request) -> Outcome<Reply> {
+        let promises = self.process.lock().as_ref().map(|process| Arc::clone(&process.promises));
+        let promises = promises.filter(|_| self.answers()).ok_or(Errno::ENOTCONN)?;
+        let client = ClientId(self.next_client.fetch_add(1, Ordering::Relaxed));
+        let _visit = promises.visit(client);
+        promises.call(&Context { client, ..Context::internal(Pid::SELF_HEAL_DAEMON) }, request).await
+    }
+
     pub fn start(&self) {
         let mut process = self.process.lock();
-        if process.is_none() && self.has_power.load(Ordering::Relaxed) {
+        if process.is_none() && self.has_power.load(Ordering::Relaxed) && self.is_in_service.load(Ordering::Relaxed) {
+            self.was_filling.store(self.disk.is_filling(), Ordering::Relaxed);
             if self.lists_changed_dirs {
                 self.disk.mark_changed_dirs();
             }

@@ -1,6 +1,7 @@
 //! The faults of one run, drawn from its seed.
 
 mod everywhere;
+mod exchange;
 mod pair;
 
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use crate::actor::Stage;
 use crate::brick::Brick;
 use crate::link::Link;
 use crate::scenario::{FaultSet, Scenario};
+use crate::witness::Pool;
 pub use everywhere::Client;
 
 pub struct Faults {
@@ -24,6 +26,7 @@ pub struct Faults {
     /// The connections, indexed by client (healers last) and then by brick.
     pub links: Vec<Vec<Arc<Link>>>,
     pub clients: Vec<Client>,
+    pub(crate) witness: Option<Arc<Pool>>,
     pub stage: Stage,
     pub rng: Rng,
 }

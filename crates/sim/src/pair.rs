@@ -21,6 +21,8 @@ pub enum Event {
     Outage,
     /// The admin's work on a managed volume.
     Admin,
+    /// A brick starts empty and is filled. Only [`draw_with_new_disk`] has it, so that pinned seeds keep their runs.
+    NewDisk,
 }
 
 impl Event {
@@ -47,7 +49,7 @@ impl Event {
     /// Adds the kind of fault by which the checks know what this event may cause.
     const fn added_to(self, set: FaultSet) -> FaultSet {
         match self {
-            Self::KillBrick | Self::KillMount => FaultSet { kill: true, ..set },
+            Self::KillBrick | Self::KillMount | Self::NewDisk => FaultSet { kill: true, ..set },
             Self::PowerCut => FaultSet { power_cut: true, ..set },
             Self::CutServer | Self::CutPath => FaultSet { partition: true, isolation: true, ..set },
             Self::PauseServer => FaultSet { freeze: true, ..set },
@@ -64,6 +66,18 @@ impl Event {
 pub fn draw(seed: u64) -> Setup {
     let mut rng = Rng::new(!seed);
     let pair = [(); 2].map(|()| Event::ALL[rng.index(Event::ALL.len())]);
+    draw_for(pair, seed, rng)
+}
+
+/// As [`draw`], with [`Event::NewDisk`] as one of the events.
+pub fn draw_with_new_disk(seed: u64) -> Setup {
+    let mut rng = Rng::new(!seed);
+    let other = Event::ALL[rng.index(Event::ALL.len())];
+    let pair = if rng.chance(70) { [Event::NewDisk, other] } else { [other, Event::NewDisk] };
+    draw_for(pair, seed, rng)
+}
+
+fn draw_for(pair: [Event; 2], seed: u64, mut rng: Rng) -> Setup {
     let faults = FaultSet { pair: Some(pair), ..pair[0].added_to(pair[1].added_to(FaultSet::NONE)) };
     loop {
         let scenario = Scenario::ALL[rng.index(Scenario::ALL.len())];

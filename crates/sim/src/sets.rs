@@ -369,6 +369,7 @@ impl SetsPlay {
             bricks: self.bricks.clone(),
             links,
             clients: clients.iter().map(|client| client.host.clone()).collect(),
+            witness: self.pool.clone(),
             stage: self.stage.clone(),
             rng: self.rng.fork(),
         };

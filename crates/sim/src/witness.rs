@@ -100,14 +100,20 @@ impl Pool {
         self.apply(command).map_err(|_| Errno::EROFS)
     }
 
+    /// Fences a brick that is to start empty. Fails if the other one is fenced.
+    pub(crate) fn fence(&self, brick: String) -> Result<(), Errno> {
+        self.agree(Command::Fence { volume: VOLUME.to_owned(), brick })
+    }
+
+    pub(crate) fn fenced(&self) -> Vec<String> {
+        let state = self.state.lock();
+        fence::fenced(&state, &state.volumes[VOLUME]).map(str::to_owned).collect()
+    }
+
     /// Lifts the fences of `bricks` once they are healed, as the healer does.
     pub(crate) async fn lift(&self, bricks: &[Arc<Brick>]) {
         let is_healed = || bricks.iter().all(|brick| brick.is_running() && brick.disk.indexed() == 0);
-        let fenced: Vec<String> = {
-            let state = self.state.lock();
-            state.volumes.get(VOLUME).map(|volume| fence::fenced(&state, volume).map(str::to_owned).collect())
-        }
-        .unwrap_or_default();
+        let fenced = self.fenced();
         let own = |name: &&String| bricks.iter().any(|brick| **name == format!("{VOLUME}-client-{}", brick.id));
         for brick in fenced.iter().filter(own) {
             if !is_healed() {

@@ -133,6 +133,9 @@ impl DiskState {
             Some(name) if name == keys::NODE_UUID => {
                 dict.set(name, Value::str(self.node.clone().ok_or(Errno::ENODATA)?));
             }
+            Some(name) if name == keys::FILLING => {
+                dict.set(name, Value::str(self.filling.clone().ok_or(Errno::ENODATA)?));
+            }
             Some(name) if name == keys::PATHINFO => {
                 dict.set(name, Value::str(format!("<POSIX(/{brick}):host-{brick}:/{brick}/x>")));
             }

@@ -89,6 +89,8 @@ struct DiskState {
     opens_for_repeats: bool,
     /// See [`Disk::set_node`].
     node: Option<String>,
+    /// The value of [`mortar_types::keys::FILLING`], until a new disk is filled.
+    filling: Option<String>,
 }
 
 impl Disk {
@@ -113,6 +115,7 @@ impl Disk {
             repeats: 0,
             opens_for_repeats: false,
             node: None,
+            filling: None,
         };
         Arc::new(Self { name, state: Mutex::new(state), done: Mutex::default() })
     }
@@ -146,6 +149,26 @@ impl Disk {
         let mut rng = state.rng.clone();
         state.virtual_gfids = [rng.gfid(), rng.gfid(), rng.gfid()];
         state.rng = rng;
+    }
+
+    /// Puts an empty disk in this one's place. `doubts`: see [`mortar_logic::replicate::doubts`].
+    pub fn exchange(&self, doubts: &[String]) {
+        let mut state = self.state.lock();
+        state.commit();
+        state.tree = Tree::empty();
+        // `replace-brick` may choose another directory of the same file system.
+        state.session += u32::from(state.rng.chance(50));
+        state.filling = Some(format!("1 {}", doubts.join(" ")));
+    }
+
+    pub fn is_filling(&self) -> bool {
+        self.state.lock().filling.is_some()
+    }
+
+    pub fn end_filling(&self) {
+        let mut state = self.state.lock();
+        state.commit();
+        state.filling = None;
     }
 
     /// Gives a dirty mark to the directories in which names have changed, as a replica does when it starts after a crash.

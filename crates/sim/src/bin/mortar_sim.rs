@@ -27,11 +27,13 @@ struct Arguments {
     shrink: bool,
     marks: bool,
     pairs: bool,
+    new_disk: bool,
 }
 
 impl Arguments {
     fn setup_of(&self, seed: u64) -> Setup {
-        let setup = if self.pairs { pair::draw(seed) } else { self.setup };
+        let draw = if self.new_disk { pair::draw_with_new_disk } else { pair::draw };
+        let setup = if self.pairs { draw(seed) } else { self.setup };
         Setup { seed, with_text: self.setup.with_text, ..setup }
     }
 }
@@ -124,7 +126,8 @@ fn tell(arguments: &Arguments, seed: u64, failure: &str, told: usize) {
     let plant = if let Some(rule) = setup.rule { format!("{plant} --rule {}", rule.name()) } else { plant };
     if let Some([first, second]) = setup.faults.pair {
         println!("seed {seed} ({first:?} and {second:?}, {}{plant}): {failure}", setup.scenario.name());
-        return println!("  again: cargo run -p mortar-sim -- --pairs --seeds {seed}..{} --trace", seed + 1);
+        let pairs = if arguments.new_disk { "--new-disk" } else { "--pairs" };
+        return println!("  again: cargo run -p mortar-sim -- {pairs} --seeds {seed}..{} --trace", seed + 1);
     }
     println!("seed {seed}: {failure}");
     println!(
@@ -149,10 +152,11 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
         shrink: false,
         marks: false,
         pairs: false,
+        new_disk: false,
     };
     let mut choice = None;
     while let Some(word) = words.next() {
-        if !["--pairs", "--seeds", "--jobs", "--marks", "--trace"].contains(&word.as_str()) {
+        if !["--pairs", "--new-disk", "--seeds", "--jobs", "--marks", "--trace"].contains(&word.as_str()) {
             choice = Some(word.clone());
         }
         let mut value = || words.next().with_context(|| format!("{word} needs a value"));
@@ -192,6 +196,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             "--leads" => arguments.setup.leads = true,
             "--trace" => arguments.setup.with_text = true,
             "--pairs" => arguments.pairs = true,
+            "--new-disk" => (arguments.pairs, arguments.new_disk) = (true, true),
             "--marks" => arguments.marks = true,
             "--shrink" => arguments.shrink = true,
             _ => bail!("unknown argument {word}"),

@@ -1,5 +1,6 @@
 //! Strikes the two events of [`crate::pair`]: the second while the first lasts, or during the heal that follows it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mortar_fakes::disk::Sickness;
@@ -7,6 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::Faults;
+use super::exchange::Exchange;
 use crate::link::Link;
 use crate::pair::Event;
 use crate::scenario::Scenario;
@@ -75,6 +77,18 @@ impl Faults {
             Event::PauseMount if !client.standstill.is_set() => {
                 let with_host = self.rng.chance(50);
                 lasting.spawn(async move { part.pause(client, 2 * lasts, with_host).await });
+            }
+            Event::NewDisk => {
+                let copies = self.scenario.bricks();
+                let exchange = Exchange {
+                    set: self.bricks[at - at % copies..][..copies].to_vec(),
+                    brick: Arc::clone(&self.bricks[at]),
+                    arbiter: self.scenario.arbiter(),
+                    witness: self.witness.clone(),
+                    stage: self.stage.clone(),
+                };
+                // Only a part, so that the other event mostly meets the filling.
+                lasting.spawn(exchange.run(Duration::from_millis(lasts / 4)));
             }
             Event::Blackout => drop(lasting.spawn(part.cut_all_power())),
             Event::Outage => drop(lasting.spawn(async move { part.outage(lasts).await })),

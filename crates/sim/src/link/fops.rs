@@ -1,6 +1,7 @@
 //! A connection as the layers above see it. It has its own fds, which stay valid across reconnects.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use mortar_client::sole;
@@ -146,7 +147,7 @@ impl Fops for LinkHandle {
             compounds: options.compounds,
             leads: options.leads,
             promises,
-            was_filling: false,
+            was_filling: self.0.brick.was_filling.load(Ordering::Relaxed),
             disk_session,
             root_gfid,
         }

@@ -1,6 +1,6 @@
 //! Seeds in which exactly two events meet; `crates/sim/README.md` says how to run more.
 
-use mortar_sim::pair::draw;
+use mortar_sim::pair::{draw, draw_with_new_disk};
 use mortar_sim::run::run;
 
 fn check(seeds: impl IntoIterator<Item = u64>) {
@@ -12,6 +12,23 @@ fn check(seeds: impl IntoIterator<Item = u64>) {
 #[test]
 fn the_promises_hold_when_two_events_meet() {
     check(0..60);
+}
+
+fn check_with_new_disk(seeds: impl IntoIterator<Item = u64>) {
+    for setup in seeds.into_iter().map(draw_with_new_disk) {
+        assert_eq!(run(&setup).failure, None, "{setup:?}");
+    }
+}
+
+#[test]
+fn the_promises_hold_when_an_event_meets_a_new_disk() {
+    check_with_new_disk(0..30);
+}
+
+#[test]
+fn a_create_whose_lead_is_lost_leaves_a_good_copy_beside_the_arbiter() {
+    cov_mark::check!(repeated_create_leaves_the_leads_marks);
+    check_with_new_disk([1872]);
 }
 
 #[test]

@@ -32,7 +32,7 @@ impl NameChanges {
         } else {
             cov_mark::hit!(found_change_is_recorded);
             let verdict = Verdict { answer: Answer::From(from), done, mark: Mark::Accuse(missed) };
-            self.marks.settle(&turn.plan, &verdict, begun.dirty_marks(), &replies).await?;
+            self.marks.settle(&turn.plan, &verdict, begun.dirty_marks()).await?;
         }
         self.unsynced.note(dir, ChangedAspect::Name(name), done, &sessions).await;
         self.unsynced.note_found(dir, name, gfid);

@@ -10,10 +10,11 @@ use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Answer, Mark, NewInode, Verdict};
 use mortar_set::all_children::Replies;
 use mortar_set::children::Children;
-use mortar_types::{ChildSet, Dict, Errno, Gfid, Outcome, Reply, Value, keys};
+use mortar_types::{ChildSet, Dict, Errno, Gfid, Outcome, Reply, Request, Value, keys};
 
 use super::Plan;
 use super::run::new_gfid;
+use crate::change::led::is_repeat;
 use crate::change::unsynced::Unsynced;
 use crate::changelogs::Changelogs;
 use crate::inode::Inodes;
@@ -149,11 +150,10 @@ impl NameMarks {
         plan: &Plan,
         refusal: &InformedRefusal,
         marks: DirtyMarks<'_>,
-        replies: &Replies,
     ) -> Outcome<()> {
         let done = refusal.witnesses.or(refusal.strayed);
         let verdict = Verdict { answer: Answer::Error(refusal.errno), done, mark: Mark::StayDirty };
-        self.settle(plan, &verdict, marks, replies).await
+        self.settle(plan, &verdict, marks).await
     }
 
     /// After a MKDIR without a quorum: the `informed` copies that have made the directory accuse the stale ones that had
@@ -171,14 +171,34 @@ impl NameMarks {
         self.changelogs.mark_with(new.stat.gfid, made, &pending, Changelog::CLEAN, None).await;
     }
 
-    /// Records which copies missed the change. Must finish before the caller gets its reply.
-    pub(crate) async fn settle(
+    /// Accuses the copies that lack a new inode. Returns false if a lost lead has done that for other copies: its marks
+    /// then say which are good. With a second accusation, an arbiter would be the only good copy.
+    pub(crate) async fn accuse_lacking(
         &self,
+        request: &Request,
         plan: &Plan,
         verdict: &Verdict,
-        marks: DirtyMarks<'_>,
         replies: &Replies,
-    ) -> Outcome<()> {
+    ) -> bool {
+        // An absent copy has missed nothing of a file that was only opened, and may be its only good one.
+        let made = new_gfid(replies, verdict).filter(|gfid| plan.has_made(*gfid));
+        let (Mark::Accuse(missed), Some(kind), Some(gfid)) = (verdict.mark, plan.makes, made) else { return true };
+        if is_repeat(request) && kind == NewInode::Regular && self.children.arbiters.is_some() {
+            let reports = Box::pin(self.changelogs.reports_of(gfid)).await;
+            let accuses = |witness, id| matches!(&reports[witness], PresenceReport::Present(counters) if counters.accuses(id, Slot::Data));
+            let is_accused = |id| verdict.done.iter().any(|witness| accuses(witness, id));
+            if self.children.with_contents(verdict.done).iter().all(is_accused) {
+                cov_mark::hit!(repeated_create_leaves_the_leads_marks);
+                return false;
+            }
+        }
+        let pending = verdict::new_inode_accusations(missed, replies.len(), kind);
+        self.changelogs.mark_with(gfid, verdict.done, &pending, Changelog::CLEAN, None).await;
+        true
+    }
+
+    /// Records on the directories which copies missed the change. Must finish before the caller gets its reply.
+    pub(crate) async fn settle(&self, plan: &Plan, verdict: &Verdict, marks: DirtyMarks<'_>) -> Outcome<()> {
         let is_marked = !marks.at.is_empty();
         let nobody = ChildSet::NONE;
         match &verdict.mark {
@@ -195,12 +215,6 @@ impl NameMarks {
                 }
             }
             Mark::Accuse(missed) => {
-                // An absent copy has missed nothing of a file that was only opened, and may be its only good one.
-                let made = new_gfid(replies, verdict).filter(|gfid| plan.has_made(*gfid));
-                if let (Some(kind), Some(gfid)) = (plan.makes, made) {
-                    let pending = verdict::new_inode_accusations(*missed, replies.len(), kind);
-                    self.changelogs.mark_with(gfid, verdict.done, &pending, Changelog::CLEAN, None).await;
-                }
                 // The new name of a rename comes first, and no failure skips a directory. With an accusation in the old
                 // directory alone, a heal could remove the file from both.
                 let mut outcome: Outcome<()> = Ok(());

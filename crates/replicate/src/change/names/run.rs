@@ -112,13 +112,14 @@ impl NameChanges {
             self.last_names.doubt_link_count(&request, removed);
         }
         let accused = self.last_names.accuse_emptied(ctx, removed, &replies).await;
-        self.marks.settle(plan, &verdict, begun.dirty_marks(), &replies).await?;
+        let are_good = self.marks.accuse_lacking(&request, plan, &verdict, &replies).await;
+        self.marks.settle(plan, &verdict, begun.dirty_marks()).await?;
         accused?;
         if verdict.mark != Mark::StayDirty {
             self.note_unsynced(&request, plan, &verdict, &replies, &sessions).await;
         }
         let was_there = was_there(&request, verdict.done, &replies);
-        self.note_names(&request, &verdict, &replies, was_there);
+        self.note_names(&request, &verdict, &replies, was_there || !are_good);
         self.note_removed_name(&request, begun, &verdict, &replies);
         let right = self.rights.accuse_wrong(parent, &verdict, &replies).await?;
         let mut reply = answer(replies, right.unwrap_or(verdict.answer))?;
@@ -135,7 +136,7 @@ impl NameChanges {
         }
         if let (Reply::CreateReply(reply), Request::Create(create)) = (&mut reply, &request) {
             // A data lock that came along takes all copies for good ones.
-            let bundle = bundle.filter(|_| !was_there);
+            let bundle = bundle.filter(|_| !was_there && are_good);
             reply.fd = self.hand_over_file(ctx, create.flags, reply.stat.gfid, &verdict, &mut opened, bundle)?;
         }
         Ok(Changed { reply, was_there })
@@ -154,7 +155,7 @@ impl NameChanges {
         if refusal.is_certain {
             self.marks.accuse_strayed(plan, refusal, begun.dirty_marks()).await?;
         } else {
-            self.marks.doubt_refused(plan, refusal, begun.dirty_marks(), replies).await?;
+            self.marks.doubt_refused(plan, refusal, begun.dirty_marks()).await?;
         }
         let taken_back = self.undo.take_back_refused(ctx, request, replies, refusal.strayed).await;
         if !refusal.is_certain && taken_back != refusal.strayed {
