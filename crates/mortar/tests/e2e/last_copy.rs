@@ -448,3 +448,21 @@ fn a_restored_brick_does_not_pass_for_a_good_copy() {
         soon(gfs1, "grep new /srv/gfs/b/mail")
     });
 }
+
+#[test]
+fn an_unfilled_brick_does_not_serve_alone_when_three_copies_become_two() {
+    run("an_unfilled_brick_does_not_serve_alone_when_three_copies_become_two", || {
+        let lab = cluster::lab(3)?;
+        lab.host("gfs1").ok("gluster peer probe gfs2 && gluster peer probe gfs3")?;
+        volume(&lab, "create imap0 replica 2 @a @b force")?;
+        volume(&lab, "set imap0 cluster.quorum-type witness")?;
+        volume(&lab, "start imap0")?;
+        in_fresh_mount(&lab, "echo text > mail")?;
+        volume(&lab, "heal imap0 disable")?;
+        volume(&lab, "add-brick imap0 replica 3 @c force")?;
+        volume(&lab, "remove-brick imap0 replica 2 @a force")?;
+        stop_brick(&lab, "b")?;
+        ensure!(in_fresh_mount(&lab, "echo other > mail").is_err(), "the mail was made anew on the empty brick");
+        Ok(())
+    });
+}

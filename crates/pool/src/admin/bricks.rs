@@ -19,7 +19,7 @@ use super::routing::route;
 use super::volume::{changed, settle};
 use super::{heal, hooks, inspection, status, takeover};
 use crate::bricks::UndoRecord;
-use crate::bricks::mark_empty_bricks::{Accuser, Marking, accuse, mark_dirty};
+use crate::bricks::mark_empty_bricks::{Accuser, Marking, accuse, fence_empty, mark_dirty};
 use crate::hooks::Operation;
 use crate::members::node::{Node, refusal_error};
 use crate::mortard::Mortard;
@@ -289,6 +289,8 @@ async fn remove_commit(mortard: &Mortard, request: api::RemoveCommit) -> Result<
     }
     hooks::around(node, Operation::RemoveBrick, &request.volume, &[], node.write(command)).await?;
     if shrunk.is_some() {
+        // Pairs have their witness again.
+        warnings.extend(super::options::fence_those_behind(node, &request.volume).await);
         BrickSetup::of(&view.state, before.id, force, &bricks).leave(node).await;
     }
     if is_started {
@@ -422,9 +424,13 @@ async fn put_in(
     command: Command,
 ) -> Result<(Changed, Vec<Accuser>), Error> {
     let before = departure.volume;
-    let witnesses = place_of(before, old).map(|index| others_of_set(before, index)).unwrap_or_default();
+    let place = place_of(before, old);
+    // Since the copies were checked, a client may have fenced the brick that stays.
+    if let Some(index) = place {
+        fence_empty(node, before, index, departure.accept_loss).await?;
+    }
+    let witnesses = place.map(|index| others_of_set(before, index)).unwrap_or_default();
     accuse(node, before, &witnesses, false, Marking::Anew).await?;
-    departure.lift_fences(node).await?;
     Ok((changed(node.write(command).await?), witnesses))
 }
 

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use mortar_api::heal::EntryState;
 use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::contents::{SetMember, Shortfall, shortfalls};
-use mortar_logic::pool::{Brick, Command, NewBrick, TaskState, Volume, VolumeState, fence};
+use mortar_logic::pool::{Brick, NewBrick, TaskState, Volume, VolumeState, fence};
 
 use super::heal;
 use super::inspection::{self, Remainder};
@@ -173,22 +173,6 @@ impl Departure<'_> {
 
     fn is_fenced(&self, node: &Node, brick: &Brick) -> bool {
         fence::fenced(&node.view().state, self.volume).any(|id| id == brick.brick_id)
-    }
-
-    /// Once the loss is accepted, the brick that stays is the good one. With its fence, clients would rely on the empty
-    /// brick alone. The leaving brick must be out of service.
-    pub(super) async fn lift_fences(&self, node: &Node) -> Result<(), Error> {
-        for (_, set) in self.sets() {
-            for brick in set {
-                if self.accept_loss && !self.leaves(brick) && self.is_fenced(node, brick) {
-                    for done in [false, true] {
-                        let (volume, brick) = (self.volume.name.clone(), brick.brick_id.clone());
-                        node.write(Command::LiftFence { volume, brick, number: 0, done }).await?;
-                    }
-                }
-            }
-        }
-        Ok(())
     }
 }
 

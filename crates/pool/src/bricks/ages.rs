@@ -24,7 +24,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use mortar_api::{Error, ErrorKind, Operation};
 use mortar_logic::pool::age::{AgeVerdict, FORMAT, Other, Record, catch_up, good_ones, judge};
-use mortar_logic::pool::{Command, Volume, VolumeState, fence};
+use mortar_logic::pool::{Volume, VolumeState, fence};
 use mortar_logic::replicate::outage::ABSENT_MAX;
 use mortar_sys::brick_state::{self, Joining};
 use mortar_sys::disk_session;
@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::bricks::mark_empty_bricks::{Accuser, Marking, accuse};
+use crate::bricks::mark_empty_bricks::{Accuser, Marking, accuse, fence_empty};
 use crate::bricks::testimony::may_be_behind;
 use crate::bricks::volume_id_of;
 use crate::members::ask::ask;
@@ -277,16 +277,7 @@ async fn accuse_from(node: &Node, own: &LocalBrick, good: &[String], marking: Ma
     if witnesses.is_empty() {
         return Err("no other brick of its replica set that has everything can be asked".to_owned());
     }
-    let accusers = accuse(node, &own.volume, &witnesses, false, marking).await.map_err(|error| error.message)?;
-    if own.volume.option(fence::OPTION) == Some(fence::WITNESS) {
-        // No client may use this brick alone. The pool refuses the fence if the other brick is fenced, and that fence
-        // then keeps clients away.
-        let command = Command::Fence { volume: own.volume.name.clone(), brick: own.id().to_owned() };
-        if let Err(error) = node.write(command).await {
-            tracing::info!(brick = own.id(), %error, "the brick is not fenced");
-        }
-    }
-    Ok(accusers)
+    accuse(node, &own.volume, &witnesses, false, marking).await.map_err(|error| error.message)
 }
 
 /// Waits until members that have bricks of the same set answer, for as long as they may still be starting.
@@ -396,6 +387,7 @@ async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
                       up, or as it is by 'volume start VOLUME force'.";
         Refused::Now(format!("{} ({reason})", advice.replace("VOLUME", &own.volume.name)))
     })?;
+    fence_empty(&ages.node, &own.volume, own.index, true).await.map_err(|error| Refused::Now(error.message))?;
     note_doubts(&ages.node, own, &accusers)
         .await
         .map_err(|error| Refused::Now(format!("{}: {error}", brick_state::DOUBTS)))?;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use mortar_api::{Error, ErrorKind};
 use mortar_client::BrickClient;
-use mortar_logic::pool::Volume;
+use mortar_logic::pool::{Command, Volume, fence};
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::values::boolean;
 use mortar_types::fop::{Fsyncdir, Xattrop, XattropOp};
@@ -91,6 +91,23 @@ pub(crate) async fn accuse(
         .with_hint("See 'volume status'; all bricks must be online."));
     }
     Ok(marked.iter().map(|witness| witness.brick).collect())
+}
+
+/// Has the witness fence the brick at `index`, which is about to start empty, so that no client uses it alone.
+///
+/// # Errors
+/// The other brick of the pair is fenced, unless what that one lacks `is_given_up`; or the pool has no majority.
+pub(crate) async fn fence_empty(node: &Node, volume: &Volume, index: usize, is_given_up: bool) -> Result<(), Error> {
+    if !fence::is_used(volume) {
+        return Ok(());
+    }
+    let (name, other) = (&volume.name, &volume.bricks[index ^ 1].brick_id);
+    if is_given_up && fence::fenced(&node.view().state, volume).any(|fenced| fenced == other) {
+        for done in [false, true] {
+            node.write(Command::LiftFence { volume: name.clone(), brick: other.clone(), number: 0, done }).await?;
+        }
+    }
+    node.write(Command::Fence { volume: name.clone(), brick: volume.bricks[index].brick_id.clone() }).await.map(drop)
 }
 
 /// Gives the roots of the `empty` bricks, which run by now, a dirty mark, so that their own indexes and healers know of
