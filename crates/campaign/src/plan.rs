@@ -258,9 +258,9 @@ mod tests {
     }
 
     #[test]
-    fn every_two_events_meet_within_530_rounds() {
+    fn every_two_events_meet_within_560_rounds() {
         let names = |plan: Plan| BTreeSet::from(plan.blows.map(|blow| blow.event.name));
-        let met: BTreeSet<_> = Schedule::new(&settings("--older old")).take(530).map(names).collect();
+        let met: BTreeSet<_> = Schedule::new(&settings("--older old")).take(560).map(names).collect();
         for one in EVENTS {
             for other in EVENTS.iter().filter(|other| other.name != one.name && !other.has(Mark::NeedsMover)) {
                 let can_meet = !one.has(Mark::NeedsMover) || other.has(Mark::Moves);

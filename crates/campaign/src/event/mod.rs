@@ -33,6 +33,7 @@ pub(crate) static EVENTS: &[Event] = {
         row("fill-disk", Server, &[], disks::fill, "Another program takes all room on a server's disk"),
         row("cut-server", Server, &[], network::server, "A server is cut off"),
         row("cut-one-way", Server, &[], network::one_way, "A server can only send, or only receive"),
+        row("cut-member", Server, &[], network::member, "A server reaches the clients, but no other server"),
         row("cut-one-path", Server, &[], network::one_path, "One client cannot reach one server"),
         row("cut-client", ClientLink, &[], network::client, "A client is cut off"),
         row("cut-daemons", ClientLink, &[], network::daemons, "A client reaches the bricks, but no daemon"),

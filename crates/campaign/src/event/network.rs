@@ -18,6 +18,13 @@ pub(super) fn one_way(stage: &Stage) -> Result<()> {
     stage.cluster.avoiding(stage.aim.server, || cut(stage, |from, to| server == if is_deaf { to } else { from }))
 }
 
+pub(super) fn member(stage: &Stage) -> Result<()> {
+    let (server, clients) = (stage.server().name(), stage.cluster.setup.clients());
+    let is_cut =
+        |from: &str, to: &str| [from, to].contains(&server) && !clients.contains(&from) && !clients.contains(&to);
+    stage.cluster.avoiding(stage.aim.server, || cut(stage, is_cut))
+}
+
 pub(super) fn one_path(stage: &Stage) -> Result<()> {
     let ends = [stage.server().name(), stage.aim.client];
     cut(stage, |from, to| ends.contains(&from) && ends.contains(&to))
