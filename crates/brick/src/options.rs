@@ -48,6 +48,8 @@ pub struct ServerOptions {
     pub squash: Squash,
     /// The highest number among the volume's bricks, for mounts that reach no daemon.
     pub newest_brick: Option<u32>,
+    /// See [`mortar_types::keys::IPC_BRICKS_DIGEST`].
+    pub bricks_digest: Option<u32>,
     /// `server.manage-gids`: the brick looks up its callers' groups and caches the answer for this long
     /// (`server.gid-timeout`).
     pub manage_gids: Option<Duration>,
@@ -164,6 +166,7 @@ fn server_options(volfile: &Volfile, layer: &Layer<'_>, brick: &str) -> Result<S
         protection,
         squash: squash(layer)?,
         newest_brick: layer.parsed("newest-brick", "a number")?,
+        bricks_digest: layer.parsed("bricks-digest", "a number")?,
         manage_gids: layer.switch("manage-gids", false)?.then_some(gid_timeout),
         outstanding_max: (outstanding > 0).then_some(outstanding),
         keepalive_idle: layer.seconds("transport.socket.keepalive-time", Duration::from_secs(20))?,

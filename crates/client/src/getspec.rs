@@ -9,6 +9,7 @@ mod trust;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -166,8 +167,13 @@ impl VolfileServer {
     /// Fetches the volfile from the first server that gives it. The error is the last server's, unless one of them said
     /// that the volume does not exist: that is the more useful one.
     pub async fn connect(options: GetspecOptions) -> Result<Self, GetspecError> {
-        let mut follower =
-            Follower { servers: options.servers.clone(), at: 0, trust: ServerTrust::of(&options), options };
+        let mut follower = Follower {
+            servers: options.servers.clone(),
+            at: 0,
+            trust: ServerTrust::of(&options),
+            has_volfile: false,
+            options,
+        };
         let mut worst = GetspecError::NoServer;
         for at in 0..follower.servers.len() {
             follower.at = at;
@@ -175,7 +181,9 @@ impl VolfileServer {
                 Ok((session, text)) => {
                     let (sender, volfile) = watch::channel(text);
                     let (refreshes, asked) = mpsc::channel(1);
-                    let contact = follower.options.heartbeat.then(Arc::default);
+                    let is_cut_off = session.news.is_cut_off.load(Ordering::Relaxed);
+                    let contact = if is_cut_off { Contact::lapsed() } else { Contact::default() };
+                    let contact = follower.options.heartbeat.then(|| Arc::new(contact));
                     let task = tokio::spawn(follower.follow(session, sender, asked, contact.clone()));
                     return Ok(Self { volfile, refreshes, contact, task });
                 }
@@ -243,6 +251,8 @@ impl Session {
 struct News {
     /// Notified when FETCHSPEC arrives or the connection closes.
     something: Notify,
+    /// See [`keys::CUT_OFF`].
+    is_cut_off: AtomicBool,
 }
 
 impl Events for News {
@@ -265,6 +275,7 @@ struct Follower {
     /// The index of the server in use.
     at: usize,
     trust: ServerTrust,
+    has_volfile: bool,
 }
 
 impl Follower {
@@ -464,6 +475,18 @@ impl Follower {
         }
         if let Some(others) = xdata.get_str("cluster.brick-vol-servers").or_else(|| xdata.get_str("servers-list")) {
             self.learn(others);
+        }
+        let had_volfile = std::mem::replace(&mut self.has_volfile, true);
+        if self.options.heartbeat && xdata.contains(keys::CUT_OFF) {
+            if had_volfile {
+                return Err(GetspecError::Unreachable {
+                    server: server(),
+                    reason: "it is cut off from its pool".to_owned(),
+                });
+            }
+            // A pool without a majority can be mounted. The search for a better server begins at once.
+            session.news.something.notify_one();
+            session.news.is_cut_off.store(true, Ordering::Relaxed);
         }
         Ok(reply.spec.into())
     }

@@ -81,6 +81,7 @@ impl Daemon {
             listener.serve(Arc::new(Front(Arc::clone(&volfile_server))), volfile_server::options())
         };
         let servers = [volfiles, local_volfiles].map(serve);
+        tasks.spawn(Arc::clone(&volfile_server).announce_cuts());
         tasks.spawn(volfile_server.announce_changes());
         let forming = Arc::clone(&node);
         let formed = tokio::spawn(async move {

@@ -97,6 +97,8 @@ pub const IPC_RECEIPT: i32 = 0x6d6f_000a;
 pub const AGE_MS: &str = "mortar.age-ms";
 /// IPC's `op` that asks for the highest number among the volume's bricks. [`ANSWERS`] holds four bytes, big-endian.
 pub const IPC_NEWEST_BRICK: i32 = 0x6d6f_000b;
+/// IPC's `op` that asks for a digest of the places of the volume's bricks. [`ANSWERS`] holds four bytes.
+pub const IPC_BRICKS_DIGEST: i32 = 0x6d6f_000c;
 /// IPC's `op` by which a client passes [`crate::Upcall::Silent`] on to all bricks, and the key of the process's id.
 pub const IPC_SILENT: i32 = 0x6d6f_0007;
 pub const SILENT: &str = "mortar.silent";
@@ -113,6 +115,8 @@ pub const INVITATION: &str = "mortar.invitation";
 pub const MEMBER_KEYS: &str = "mortar.member-keys";
 /// Beside [`MEMBER_KEYS`]: the pool's id and the index of its log at which it had these members.
 pub const MEMBERS_AS_OF: &str = "mortar.members-as-of";
+/// In GETSPEC's reply: the other members may be changing the volume without this server.
+pub const CUT_OFF: &str = "mortar.cut-off";
 /// In a GETSPEC without a key: asks for the signatures by which earlier members vouch for the server. The reply has them.
 pub const VOUCHERS: &str = "mortar.vouchers";
 /// In the reply to GETSPEC over TLS: the client's key, if that is due to be replaced.

@@ -371,9 +371,10 @@ impl ClientSession {
         {
             return Ok(self.application_idle());
         }
-        if let Request::Ipc(Ipc { op: keys::IPC_NEWEST_BRICK, .. }) = request {
-            let newest = self.brick.options().newest_brick;
-            return Ok(AckReply::with_answers(newest.into_iter().flat_map(u32::to_be_bytes)).into());
+        if let Request::Ipc(Ipc { op: op @ (keys::IPC_NEWEST_BRICK | keys::IPC_BRICKS_DIGEST), .. }) = request {
+            let options = self.brick.options();
+            let number = if op == keys::IPC_NEWEST_BRICK { options.newest_brick } else { options.bricks_digest };
+            return Ok(AckReply::with_answers(number.into_iter().flat_map(u32::to_be_bytes)).into());
         }
         let anonymous = match self.enter_fds(&mut request) {
             Ok(anonymous) => anonymous,

@@ -35,6 +35,12 @@ impl Default for Contact {
 }
 
 impl Contact {
+    /// For a volfile that may be outdated from the start.
+    pub(super) fn lapsed() -> Self {
+        let asked = Instant::now().checked_sub(LAPSES_AFTER).unwrap_or_else(Instant::now);
+        Self(Mutex::new(LastAnswer { asked, lapses_before: 0 }))
+    }
+
     /// How often no server has answered for too long. Includes a lapse that still lasts.
     pub fn lapses(&self) -> u64 {
         self.0.lock().lapses()

@@ -30,6 +30,7 @@ mod looking;
 mod lost_lock;
 mod mail;
 mod old_contents;
+mod old_volfile;
 mod outage;
 mod root_squash;
 mod rotation;

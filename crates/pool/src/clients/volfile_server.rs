@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::BytesMut;
@@ -58,6 +59,10 @@ const WANTS_SERVERS: u32 = 1;
 /// The largest request has a key of 4 KiB.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
+/// A node that has had no leader for this long may be the only one that cannot reach it.
+const ELECTED_WITHIN: Duration = Duration::from_secs(2);
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
 pub(crate) fn options() -> Options {
     Options { record_bytes_max: REQUEST_BYTES_MAX, ..Options::default() }
 }
@@ -72,6 +77,8 @@ pub(crate) struct VolfileServer {
     connections: Mutex<HashMap<ClientId, Weak<Connection>>>,
     unaware: Arc<GlusterClients>,
     arbiter: ThinArbiter,
+    /// See [`keys::CUT_OFF`].
+    is_cut_off: AtomicBool,
 }
 
 impl VolfileServer {
@@ -83,7 +90,8 @@ impl VolfileServer {
         arbiter: ThinArbiter,
     ) -> Arc<Self> {
         let (view, connections) = (node.watch_view(), Mutex::default());
-        Arc::new(Self { node, portmap, waiting, view, connections, unaware, arbiter })
+        let is_cut_off = AtomicBool::new(node.may_be_outvoted());
+        Arc::new(Self { node, portmap, waiting, view, connections, unaware, arbiter, is_cut_off })
     }
 
     /// Tells every connection to fetch its volfile again, whenever a volume or the keys in volfiles change, until dropped.
@@ -102,6 +110,22 @@ impl VolfileServer {
                 known = now;
                 self.tell_all();
             }
+        }
+    }
+
+    /// Sends mounts to other members while the pool may go on without this one, until dropped.
+    pub(crate) async fn announce_cuts(self: Arc<Self>) {
+        let mut led_at = Instant::now();
+        loop {
+            if !self.node.may_miss_leader() {
+                led_at = Instant::now();
+            }
+            let is_cut_off = self.node.may_be_outvoted() || led_at.elapsed() > ELECTED_WITHIN;
+            if !self.is_cut_off.swap(is_cut_off, Ordering::Relaxed) && is_cut_off {
+                tracing::warn!("this node is cut off from its pool; mounts turn to other members");
+                self.tell_all();
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
         }
     }
 
@@ -140,6 +164,9 @@ impl VolfileServer {
             if let Some(due) = shown.filter(|key| door::is_due(&self.node.view().state, *key)) {
                 xdata.set(keys::DUE_KEY, Value::str(due.to_string()));
             }
+        }
+        if self.is_cut_off.load(Ordering::Relaxed) {
+            xdata.set(keys::CUT_OFF, Value::Int(1));
         }
         reply.xdata = xdata.into();
         reply
@@ -197,13 +224,14 @@ impl VolfileServer {
         self.unaware.volfile(&volgen::client(volume, client.trust()), volume, &client.connection).await
     }
 
-    /// The connected peers, for clients to turn to when this node is gone.
+    /// The connected peers, for clients to turn to when this node is gone. A node that is cut off names all.
     fn servers(&self, view: &View, flags: u32) -> Dict {
+        let may_serve = |uuid| self.node.peers.is_connected(uuid) || self.is_cut_off.load(Ordering::Relaxed);
         let others = view
             .state
             .members
             .values()
-            .filter(|member| member.uuid != self.node.peers.local() && self.node.peers.is_connected(member.uuid));
+            .filter(|member| member.uuid != self.node.peers.local() && may_serve(member.uuid));
         let list: String = others.map(|member| format!("{}:{} ", member.hostname, member.port)).collect();
         let mut dict = Dict::new();
         if flags & WANTS_SERVERS != 0 && !list.is_empty() {

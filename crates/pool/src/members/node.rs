@@ -338,6 +338,17 @@ impl Node {
         answering * 2 > voters
     }
 
+    /// Whether the members that do not answer are a majority.
+    pub(crate) fn may_be_outvoted(&self) -> bool {
+        let (answering, voters) = self.answering();
+        answering * 2 < voters
+    }
+
+    /// Whether this node reaches no leader, although the others are enough to have one.
+    pub(crate) fn may_miss_leader(&self) -> bool {
+        self.answering().1 > 2 && self.metrics().current_leader.is_none_or(|leader| !self.peers.is_connected(leader))
+    }
+
     pub(crate) fn freshness(&self) -> Freshness {
         let metrics = self.metrics();
         Freshness {

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use mortar_logic::pool::{Volume, VolumeLayout, brick_number};
+use sha2::{Digest as _, Sha256};
 
 use super::client::io_stats_options;
 use super::graph::{Graph, Values};
@@ -100,8 +101,9 @@ fn server(graph: &mut Graph, volume: &Volume, path: &str, values: &Values<'_>) {
     server.set(format!("auth.login.{}.password", volume.username), volume.password.to_string());
     server.set("auth-path", path);
     if let Some(newest) = volume.bricks.iter().filter_map(|brick| brick_number(&brick.brick_id)).max() {
-        // Only Mortar's bricks know this option.
+        // Only Mortar's bricks know these options.
         server.set("newest-brick", newest.to_string());
+        server.set("bricks-digest", digest_of_places(volume).to_string());
     }
     if let Some(users) = values.get("auth.ssl-allow") {
         server.set(format!("auth.login.{path}.ssl-allow"), users);
@@ -110,4 +112,12 @@ fn server(graph: &mut Graph, volume: &Volume, path: &str, values: &Values<'_>) {
     if let Some(addresses) = values.get("auth.reject") {
         server.set(format!("auth.addr.{path}.reject"), addresses);
     }
+}
+
+/// Bricks of different releases are compared by this, so it must not change.
+fn digest_of_places(volume: &Volume) -> u32 {
+    let hash =
+        volume.bricks.iter().fold(Sha256::new(), |hash, brick| hash.chain_update(brick.node).chain_update(&brick.path));
+    let [a, b, c, d, ..]: [u8; 32] = hash.finalize().into();
+    u32::from_be_bytes([a, b, c, d])
 }

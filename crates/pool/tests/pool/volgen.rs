@@ -91,7 +91,8 @@ fn brick_is_golden(name: &str, volume_name: &str, layout: VolumeLayout, bricks: 
     assert_eq!(written.contains(own), matches!(layout, VolumeLayout::Replicate { .. }), "{written}");
     let newest = format!("    option newest-brick {}\n", bricks.len() - 1);
     assert!(written.contains(&newest), "{written}");
-    same(&written.replace(own, "").replace(&newest, ""), &golden);
+    let digest = written.split_inclusive('\n').find(|line| line.contains("option bricks-digest")).expect("is there");
+    same(&written.replace(own, "").replace(&newest, "").replace(digest, ""), &golden);
 }
 
 fn shd_is_golden(name: &str, volume_name: &str, layout: VolumeLayout, bricks: &[&str]) {

@@ -80,6 +80,10 @@ impl Plan {
         if plan.bricks.is_empty() { Err(GraphError::Empty) } else { Ok(plan) }
     }
 
+    pub(crate) fn bricks_count(&self) -> usize {
+        self.bricks.len()
+    }
+
     pub(crate) fn new_bricks(&self) -> &[Arc<BrickClient>] {
         &self.fresh
     }

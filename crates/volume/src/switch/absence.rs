@@ -1,7 +1,8 @@
 //! A mount that was cut off or stood still may have missed a new volfile, and a rebalance may have followed. With the old
 //! graph it would not find the files that have moved, and create them anew. So its requests wait for the newest volfile.
-//! While no server gives one, the bricks say whether the volume has grown, and requests fail if it has.
+//! While no server gives one, the bricks say whether the volume has new bricks, and requests fail if it has.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -29,6 +30,8 @@ const BRICKS_ANSWER_HOLDS: Duration = Duration::from_secs(1);
 pub(super) struct BricksAnswer {
     asked: Instant,
     newest_brick: Option<u32>,
+    /// They name different bricks as the volume's. One may run on although it has been replaced.
+    disagree: bool,
 }
 
 #[derive(Default)]
@@ -46,7 +49,7 @@ pub(super) struct Absences {
     /// When this mount has last taken up new subvolumes.
     pub(super) grown_at: parking_lot::Mutex<Option<Instant>>,
     /// The bricks that later volfiles have added, each with the time of its volfile.
-    newcomers: parking_lot::Mutex<Vec<(Instant, Weak<BrickClient>)>>,
+    added_bricks: parking_lot::Mutex<Vec<(Instant, Weak<BrickClient>)>>,
     /// Held by the request that fetches the volfile for all.
     catching_up: tokio::sync::Mutex<()>,
 }
@@ -60,9 +63,9 @@ impl Absences {
     }
 
     pub(super) fn expect(&self, bricks: &[Arc<BrickClient>]) {
-        let mut newcomers = self.newcomers.lock();
-        newcomers.retain(|(_, brick)| brick.strong_count() > 0);
-        newcomers.extend(bricks.iter().map(|brick| (Instant::now(), Arc::downgrade(brick))));
+        let mut added_bricks = self.added_bricks.lock();
+        added_bricks.retain(|(_, brick)| brick.strong_count() > 0);
+        added_bricks.extend(bricks.iter().map(|brick| (Instant::now(), Arc::downgrade(brick))));
     }
 
     pub(super) fn note(&self) {
@@ -78,6 +81,10 @@ impl Absences {
 
 /// The longest wait for the bricks of new subvolumes. The old graph serves meanwhile.
 pub(super) const NEW_SUBVOLUMES_WITHIN: Duration = Duration::from_millis(750);
+
+/// The same for added copies. Healers begin to fill a brick this long after its start, and the old graph would not accuse
+/// it of later changes.
+pub(super) const NEW_COPIES_WITHIN: Duration = Duration::from_secs(2);
 
 pub(super) fn has_grown(before: &Volfile, after: &Volfile) -> bool {
     let subvolumes = |volfile: &Volfile| {
@@ -106,7 +113,7 @@ impl Switch {
     /// Whether a call that has `waited` goes on waiting for an added brick, which may be starting. The brick need not
     /// be in the graph yet.
     pub fn awaits_new_brick(&self, waited: Duration) -> bool {
-        self.core.absences.newcomers.lock().iter().any(|(added, brick)| {
+        self.core.absences.added_bricks.lock().iter().any(|(added, brick)| {
             brick.upgrade().is_some_and(|brick| brick.is_new() && added.elapsed().max(waited) < brick.patience())
         })
     }
@@ -116,7 +123,7 @@ impl Switch {
         let Some(answer) = *self.core.absences.bricks_answer.lock() else { return false };
         let graph = self.graph();
         let known = graph.volfile().volumes.iter().filter_map(|section| brick_number(&section.name)).max();
-        known.is_some() && answer.newest_brick > known
+        answer.disagree || known.is_some() && answer.newest_brick > known
     }
 
     /// Has the bricks stand in for a volfile server that is away.
@@ -125,15 +132,11 @@ impl Switch {
         let _one = absences.catching_up.lock().await;
         let was_outdated = self.is_outdated();
         if absences.bricks_answer.lock().is_none_or(|answer| answer.asked.elapsed() >= BRICKS_ANSWER_HOLDS) {
-            let (asked, question) = (Instant::now(), Ipc { op: keys::IPC_NEWEST_BRICK, xdata: None });
-            let newest_brick = match self.core.top().fop(&Context::default(), question).await {
-                Ok(reply) => reply.answers().as_chunks().0.iter().map(|number| u32::from_be_bytes(*number)).max(),
-                // The request must not go to a brick that returns before it was asked.
-                Err(failure) if failure.errno == Errno::ENOTCONN => return Err(failure),
-                // GlusterFS's bricks and older ones of Mortar do not know the question.
-                Err(_) => None,
-            };
-            *absences.bricks_answer.lock() = Some(BricksAnswer { asked, newest_brick });
+            let asked = Instant::now();
+            let (newest, digests) =
+                tokio::join!(self.ask_each(keys::IPC_NEWEST_BRICK), self.ask_each(keys::IPC_BRICKS_DIGEST));
+            *absences.bricks_answer.lock() =
+                Some(BricksAnswer { asked, newest_brick: newest?.pop_last(), disagree: digests?.len() > 1 });
         }
         if !self.is_outdated() {
             return Ok(());
@@ -142,6 +145,17 @@ impl Switch {
             tracing::error!("the volume has new bricks, and no daemon gives its volfile; calls wait until one does");
         }
         Err(Errno::ENOTCONN.into())
+    }
+
+    /// The numbers with which the bricks answer an IPC.
+    async fn ask_each(&self, op: i32) -> Outcome<BTreeSet<u32>> {
+        match self.core.top().fop(&Context::default(), Ipc { op, xdata: None }).await {
+            Ok(reply) => Ok(reply.answers().as_chunks().0.iter().map(|number| u32::from_be_bytes(*number)).collect()),
+            // The caller's request must not go to a brick that returns before it was asked.
+            Err(failure) if failure.errno == Errno::ENOTCONN => Err(failure),
+            // GlusterFS's bricks and older ones of Mortar do not know the question.
+            Err(_) => Ok(BTreeSet::new()),
+        }
     }
 
     async fn catch_up(&self) {

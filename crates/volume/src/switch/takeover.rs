@@ -67,14 +67,20 @@ impl Switch {
         let plan = before.plan(volfile)?;
         self.core.absences.expect(plan.new_bricks());
         let has_grown = absence::has_grown(before.volfile(), volfile);
-        if !plan.wait_new_up(if has_grown { absence::NEW_SUBVOLUMES_WITHIN } else { self.limits.connect }).await {
+        let adds_copies = !has_grown && plan.bricks_count() > before.bricks().len();
+        let connect = match (has_grown, adds_copies) {
+            (true, _) => absence::NEW_SUBVOLUMES_WITHIN,
+            (_, true) => absence::NEW_COPIES_WITHIN.min(self.limits.connect),
+            _ => self.limits.connect,
+        };
+        if !plan.wait_new_up(connect).await {
             tracing::warn!("not all new bricks can be reached; the changed volume is used without them until they can");
         }
         renewal::wait_until_safe(&before).await;
         let core = &self.core;
         let closed = core.gate.close();
-        // Other hosts are about to use the new subvolumes, and the old graph would miss their names.
-        let drain = if has_grown { GROWTH_DRAINS * self.limits.drain } else { self.limits.drain };
+        // Other hosts are about to use the new bricks, which the old graph would leave out.
+        let drain = if has_grown || adds_copies { GROWTH_DRAINS * self.limits.drain } else { self.limits.drain };
         if !closed.drained(drain).await {
             return Err(TakeError::Busy(drain));
         }

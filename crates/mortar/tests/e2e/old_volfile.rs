@@ -1,0 +1,87 @@
+//! A mount that has missed a change of the bricks makes no change that a new copy would lack.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use mortar_testkit::lab::{Host, Lab};
+use mortar_testkit::needs::{self, Need};
+use mortar_testkit::wait;
+
+use crate::cluster::{self, SPOOL};
+use crate::steps::{soon, volume};
+
+fn run(test: &str, work: impl FnOnce() -> Result<()>) {
+    if needs::met(test, &[&needs::LAB[..], &[Need::Program("nft", "nftables")]].concat()) {
+        cluster::must(work());
+    }
+}
+
+/// A pool of three, and a mount from gfs1 that has written a mail.
+fn mounted(bricks: &str) -> Result<Lab> {
+    let lab = cluster::lab(3)?;
+    lab.host("gfs1").ok("gluster peer probe gfs2 && gluster peer probe gfs3")?;
+    volume(&lab, &format!("create imap0 {bricks} force"))?;
+    volume(&lab, "start imap0")?;
+    cluster::mount_at(&lab, "kolab", SPOOL)?;
+    lab.host("kolab").ok(&append("old"))?;
+    Ok(lab)
+}
+
+fn append(line: &str) -> String {
+    format!("echo {line} >> {SPOOL}/mail && sync {SPOOL}/mail")
+}
+
+fn drop_packets(host: &Host, which: &str) -> Result<()> {
+    host.ok(&format!("nft 'table ip cut {{ chain in {{ type filter hook input priority 0; {which} drop; }}; }}'"))
+        .map(drop)
+}
+
+/// Repeats a command on gfs2 until the pool takes it, and waits until the brick on gfs3 is filled.
+fn bring_in(lab: &Lab, words: &str) -> Result<()> {
+    soon(lab.host("gfs2"), &format!("gluster --mode=script volume {words} force; gluster volume info | grep gfs3:"))?;
+    soon(lab.host("gfs3"), "grep old /srv/gfs/c/mail && test ! -e /srv/gfs/c/.glusterfs/mortar/aside")
+}
+
+#[test]
+fn a_mount_leaves_a_server_that_is_cut_off_from_its_pool() {
+    run("a_mount_leaves_a_server_that_is_cut_off_from_its_pool", || {
+        let lab = mounted("gfs2:/srv/gfs/b")?;
+        drop_packets(lab.host("gfs1"), "ip saddr { gfs2, gfs3 }")?;
+        bring_in(&lab, "add-brick imap0 replica 2 gfs3:/srv/gfs/c")?;
+        lab.host("kolab").ok(&append("new"))?;
+        soon(lab.host("gfs3"), "grep new /srv/gfs/c/mail")?;
+        lab.host("kolab").ok(&format!("umount {SPOOL}"))?;
+        cluster::mount_at(&lab, "kolab", SPOOL)?;
+        lab.host("kolab").ok(&append("last"))?;
+        soon(lab.host("gfs3"), "grep last /srv/gfs/c/mail")
+    });
+}
+
+#[test]
+fn a_mount_accuses_an_added_copy_that_it_cannot_reach() {
+    run("a_mount_accuses_an_added_copy_that_it_cannot_reach", || {
+        let lab = mounted("replica 2 @a gfs2:/srv/gfs/b")?;
+        drop_packets(lab.host("kolab"), "ip saddr gfs3")?;
+        bring_in(&lab, "add-brick imap0 replica 3 gfs3:/srv/gfs/c")?;
+        lab.host("kolab").ok(&append("new"))?;
+        soon(lab.host("gfs3"), "grep new /srv/gfs/c/mail")
+    });
+}
+
+#[test]
+fn a_mount_without_a_daemon_does_not_use_a_replaced_brick_that_runs_on() {
+    run("a_mount_without_a_daemon_does_not_use_a_replaced_brick_that_runs_on", || {
+        let lab = mounted("replica 2 @a gfs2:/srv/gfs/b")?;
+        let kolab = lab.host("kolab");
+        drop_packets(kolab, "tcp sport 24007")?;
+        drop_packets(lab.host("gfs1"), "ip saddr { gfs2, gfs3 }")?;
+        bring_in(&lab, "replace-brick imap0 gfs1:/srv/gfs/a gfs3:/srv/gfs/c commit")?;
+        let mut writer = kolab.spawn(&append("new"))?;
+        // Longer than the mount looks for a daemon.
+        let has_ended = wait::until(Duration::from_secs(10), || matches!(writer.try_wait(), Ok(Some(_))));
+        ensure!(!has_ended, "the write has not waited");
+        kolab.ok("nft delete table ip cut")?;
+        ensure!(writer.wait()?.success(), "the write has failed\n{}", cluster::logs(kolab));
+        soon(lab.host("gfs3"), "grep new /srv/gfs/c/mail")
+    });
+}
