@@ -20,7 +20,7 @@ use mortar_brick::upcall::BACK_WITHIN;
 use mortar_distribute::{Distribute, Options};
 use mortar_fakes::disk::{Disk, Node, Tree};
 use mortar_fakes::rng::Rng;
-use mortar_heal::ReplicaSet;
+use mortar_heal::{ReplicaSet, hook};
 use mortar_logic::pool::fence;
 use mortar_logic::shard::{MARKERS, PIECES};
 use mortar_replicate::Replicate;
@@ -40,6 +40,7 @@ use crate::lead::{LEADING, Lead};
 use crate::link::{Link, LinkOptions};
 use crate::managed::{MOVING, ManagedVolume, VolumeAdmin};
 use crate::net::Net;
+use crate::pair::Event;
 use crate::replicas::{Replicas, handles, heal_now_and_then, heal_to_the_end};
 use crate::rules::{Host, Rule, Together};
 use crate::scenario::{FAULTS_MS, RECOVERY_MS, Scenario, Setup};
@@ -218,6 +219,11 @@ impl SetsPlay {
             let set = Replicate::new(options, handles(&links[replicas.bricks()]));
             if let Some(pool) = &self.pool {
                 set.set_witness(pool.of(replicas, number));
+            }
+            if matches!(self.setup.faults.pair, Some([_, Event::NewDisk])) {
+                // Beside a new brick and one that is behind, calls depend on the mount's own heals.
+                let healed = replicas.healer(handles(&links[replicas.bricks()]));
+                set.set_heal_hook(hook::Healer::spawn(ReplicaSet { is_witnessed: self.pool.is_some(), ..healed }));
             }
             sets.push(set);
         }
