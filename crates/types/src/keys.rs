@@ -97,7 +97,7 @@ pub const IPC_RECEIPT: i32 = 0x6d6f_000a;
 pub const AGE_MS: &str = "mortar.age-ms";
 /// IPC's `op` that asks for the highest number among the volume's bricks. [`ANSWERS`] holds four bytes, big-endian.
 pub const IPC_NEWEST_BRICK: i32 = 0x6d6f_000b;
-/// IPC's `op` that asks for a digest of the places of the volume's bricks. [`ANSWERS`] holds four bytes.
+/// IPC's `op` that asks for a digest of the places of the bricks in a brick's set. [`ANSWERS`] holds four bytes.
 pub const IPC_BRICKS_DIGEST: i32 = 0x6d6f_000c;
 /// IPC's `op` by which a client passes [`crate::Upcall::Silent`] on to all bricks, and the key of the process's id.
 pub const IPC_SILENT: i32 = 0x6d6f_0007;

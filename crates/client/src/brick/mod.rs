@@ -72,10 +72,11 @@ impl BrickClient {
         *self.shared.volume_id.lock()
     }
 
-    /// Whether `options` name the same host, brick and subdirectory as this connection.
+    /// Whether `options` name the same host, brick and subdirectory as this connection, and it is not retired.
     pub fn leads_to(&self, options: &Options) -> bool {
         let own = self.shared.options.load();
-        (&own.host, &own.subvolume, &own.subdir) == (&options.host, &options.subvolume, &options.subdir)
+        !self.task.is_finished()
+            && (&own.host, &own.subvolume, &own.subdir) == (&options.host, &options.subvolume, &options.subdir)
     }
 
     /// How long the brick may be silent; zero means for ever.
@@ -136,6 +137,12 @@ impl BrickClient {
         if let Some(link) = self.shared.link.load_full() {
             self.shared.close(&link);
         }
+    }
+
+    /// Ends the connection for good, also for layers and healers that still hold this client.
+    pub fn retire(&self) {
+        self.task.abort();
+        self.reconnect();
     }
 
     /// Replaces the connection by a new one that inherits its POSIX locks. Running operations fail as at

@@ -13,7 +13,7 @@ use mortar_logic::pace::throttle::{Level, PaceLimits, Throttle};
 use mortar_logic::pool::sighting::FOUND_WITHIN;
 use mortar_replicate::fence::BELIEVED_FOR;
 use mortar_replicate::witness;
-use mortar_types::fop::{Getxattr, Removexattr};
+use mortar_types::fop::{Getxattr, Ipc, Removexattr};
 use mortar_types::{ChildSet, Errno, Gfid, SubvolId, Upcall, UpcallSink, keys};
 use mortar_volume::pace::Probe;
 use tokio::sync::Notify;
@@ -247,6 +247,10 @@ impl Worker {
             }
             return Ok(Summary::default());
         }
+        while self.is_left_behind(local).await {
+            tracing::warn!(volume = %self.set.name(), "the bricks differ on who is in the set; is a daemon down or cut off?");
+            tokio::time::sleep(RETRY_FIRST).await;
+        }
         // One node walks the tree, the one with the greatest uuid, as among GlusterFS's daemons.
         let is_walker = homes.iter().map(|(_, node)| *node).max() == Some(self.node);
         if self.full.swap(false, Ordering::Relaxed) && is_walker {
@@ -270,6 +274,20 @@ impl Worker {
         summary.left.extend(walked?.left);
         summary.left.retain(|(_, error)| !needs_a_person(error));
         Ok(summary)
+    }
+
+    /// Whether all other nodes' bricks know another set than this node's. Ours may have been replaced or removed while
+    /// the daemon was away, and a heal would spread its contents or take back the marks against its successor.
+    async fn is_left_behind(&self, local: ChildSet) -> bool {
+        let session = Calls::new(&*self.set);
+        // GlusterFS's bricks would log the question as an error.
+        let asked = session.there.filter(|child| self.set.children()[child].abilities().compounds);
+        let replies = session.each(asked, |_| Ipc { op: keys::IPC_BRICKS_DIGEST, xdata: None }).await;
+        let [own, others] = [local, asked.minus(local)].map(|children| {
+            let digests = children.iter().filter_map(|child| Some(replies[child].as_ref()?.as_ref().ok()?.answers()));
+            digests.filter(|digest| !digest.is_empty()).collect::<HashSet<_>>()
+        });
+        !own.is_empty() && !others.is_empty() && own.is_disjoint(&others)
     }
 
     /// Walks the tree if a full heal is unfinished. A walk that is cut short stays due: no index lists what it missed.

@@ -174,7 +174,8 @@ fn both_disks_are_exchanged_in_turn() -> Result<()> {
     cluster::mount_spool(&lab)?;
     // It never looks its directory up again, which would heal the name.
     let deliver = "n=0; until test -e /run/stop; do n=$((n+1)); echo text > $n && sync $n || exit 1; sleep 0.1; done";
-    let mut writer = kolab.spawn(&format!("mkdir {SPOOL}/box && cd {SPOOL}/box && {deliver}"))?;
+    let mut writer =
+        kolab.spawn(&format!("mkdir {SPOOL}/box && cd {SPOOL}/box && {deliver} 2> /var/log/glusterfs/writer.log"))?;
     let gets_mail = |host: &Host| {
         let count = || host.ok("ls /srv/gfs/new/box | wc -l").ok()?.trim().parse::<u64>().ok();
         ensure!(wait::until(PATIENCE, || count() > Some(10)), "no mail arrives\n{}", cluster::logs(kolab));

@@ -85,3 +85,25 @@ fn a_mount_without_a_daemon_does_not_use_a_replaced_brick_that_runs_on() {
         soon(lab.host("gfs3"), "grep new /srv/gfs/c/mail")
     });
 }
+
+#[test]
+fn no_heal_takes_a_replaced_brick_that_runs_on_for_its_successor() {
+    run("no_heal_takes_a_replaced_brick_that_runs_on_for_its_successor", || {
+        let lab = mounted("replica 2 @a gfs2:/srv/gfs/b")?;
+        let (gfs1, gfs2, kolab) = (lab.host("gfs1"), lab.host("gfs2"), lab.host("kolab"));
+        drop_packets(gfs1, "tcp sport 24008")?;
+        drop_packets(gfs1, "tcp dport 24008")?;
+        soon(gfs2, "gluster volume heal imap0 disable")?;
+        // The mount cannot heal the new brick, and stays with its old graph for a while.
+        drop_packets(kolab, "ip saddr gfs3")?;
+        soon(gfs2, "gluster volume replace-brick imap0 gfs1:/srv/gfs/a gfs3:/srv/gfs/c commit force")?;
+        // Gives the old brick's healer a reason to look at the root.
+        gfs1.ok("touch /srv/gfs/a/.glusterfs/indices/dirty/00000000-0000-0000-0000-000000000001")?;
+        let is_forgiven = || {
+            drop(kolab.ok(&format!("ls -l {SPOOL}; sleep 0.2")));
+            gfs2.ok("getfattr -e hex -n trusted.afr.imap0-client-0 /srv/gfs/b | grep '=0x0*$'").is_ok()
+        };
+        ensure!(!wait::until(Duration::from_secs(12), is_forgiven), "nothing says that the new brick is empty");
+        Ok(())
+    });
+}

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mortar_logic::pool::{Volume, VolumeLayout, brick_number};
+use mortar_logic::pool::{Brick, Volume, VolumeLayout, brick_number};
 use sha2::{Digest as _, Sha256};
 
 use super::client::io_stats_options;
@@ -69,7 +69,7 @@ pub fn brick(volume: &Volume, index: usize, around: Surroundings<'_>) -> Option<
     let stats = graph.stack(path.to_owned(), "debug/io-stats");
     stats.set("unique-id", path);
     stats.set("volume-id", id.as_str());
-    server(&mut graph, volume, path, &values);
+    server(&mut graph, volume, index, &values);
     io_stats_options(&mut graph, &values, "brick");
     graph.set_plain_options(&values);
     Some(graph.text())
@@ -90,7 +90,8 @@ fn index_layer(graph: &mut Graph, volume: &Volume, path: &str) {
     }
 }
 
-fn server(graph: &mut Graph, volume: &Volume, path: &str, values: &Values<'_>) {
+fn server(graph: &mut Graph, volume: &Volume, index: usize, values: &Values<'_>) {
+    let path = volume.bricks[index].path.as_str();
     let server = graph.layer(volume, "protocol/server");
     server.set("transport-type", "tcp");
     if let Some(family) = values.get("transport.address-family") {
@@ -103,7 +104,7 @@ fn server(graph: &mut Graph, volume: &Volume, path: &str, values: &Values<'_>) {
     if let Some(newest) = volume.bricks.iter().filter_map(|brick| brick_number(&brick.brick_id)).max() {
         // Only Mortar's bricks know these options.
         server.set("newest-brick", newest.to_string());
-        server.set("bricks-digest", digest_of_places(volume).to_string());
+        server.set("bricks-digest", digest_of_places(&volume.bricks[volume.set_of(index)]).to_string());
     }
     if let Some(users) = values.get("auth.ssl-allow") {
         server.set(format!("auth.login.{path}.ssl-allow"), users);
@@ -115,9 +116,8 @@ fn server(graph: &mut Graph, volume: &Volume, path: &str, values: &Values<'_>) {
 }
 
 /// Bricks of different releases are compared by this, so it must not change.
-fn digest_of_places(volume: &Volume) -> u32 {
-    let hash =
-        volume.bricks.iter().fold(Sha256::new(), |hash, brick| hash.chain_update(brick.node).chain_update(&brick.path));
+fn digest_of_places(bricks: &[Brick]) -> u32 {
+    let hash = bricks.iter().fold(Sha256::new(), |hash, brick| hash.chain_update(brick.node).chain_update(&brick.path));
     let [a, b, c, d, ..]: [u8; 32] = hash.finalize().into();
     u32::from_be_bytes([a, b, c, d])
 }

@@ -84,6 +84,13 @@ impl Plan {
         self.bricks.len()
     }
 
+    /// The bricks of `before` that leave a set which goes on without them.
+    pub(crate) fn dismissed(&self, before: &Graph) -> Vec<Arc<BrickClient>> {
+        let stays = |brick: &Arc<BrickClient>| self.bricks.values().any(|planned| Arc::ptr_eq(planned, brick));
+        let sets = before.sets().iter().filter(|set| set.bricks.iter().any(stays));
+        sets.flat_map(|set| &set.bricks).filter(|brick| !stays(brick)).cloned().collect()
+    }
+
     pub(crate) fn new_bricks(&self) -> &[Arc<BrickClient>] {
         &self.fresh
     }

@@ -7,13 +7,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use futures::future::join_all;
 use mortar_client::BrickClient;
 use mortar_client::getspec::Contact;
 use mortar_distribute::OTHERS_FOLLOW_WITHIN;
 use mortar_logic::distribute::linkto;
 use mortar_logic::pool::brick_number;
 use mortar_types::fop::{Ipc, LockType};
-use mortar_types::{Context, Errno, Fops as _, Outcome, Reply, Request, keys};
+use mortar_types::{Context, Errno, Fops, Outcome, Reply, Request, keys};
 use mortar_wire::volfile::Volfile;
 use tokio::time::Instant;
 
@@ -30,7 +31,7 @@ const BRICKS_ANSWER_HOLDS: Duration = Duration::from_secs(1);
 pub(super) struct BricksAnswer {
     asked: Instant,
     newest_brick: Option<u32>,
-    /// They name different bricks as the volume's. One may run on although it has been replaced.
+    /// Those of a set differ on which bricks it has. One may run on although it has been replaced.
     disagree: bool,
 }
 
@@ -133,10 +134,11 @@ impl Switch {
         let was_outdated = self.is_outdated();
         if absences.bricks_answer.lock().is_none_or(|answer| answer.asked.elapsed() >= BRICKS_ANSWER_HOLDS) {
             let asked = Instant::now();
-            let (newest, digests) =
-                tokio::join!(self.ask_each(keys::IPC_NEWEST_BRICK), self.ask_each(keys::IPC_BRICKS_DIGEST));
-            *absences.bricks_answer.lock() =
-                Some(BricksAnswer { asked, newest_brick: newest?.pop_last(), disagree: digests?.len() > 1 });
+            let graph = self.graph();
+            let digests = join_all(graph.sets().iter().map(|set| ask_each(&*set.layer, keys::IPC_BRICKS_DIGEST)));
+            let (newest, digests) = tokio::join!(ask_each(&*graph.top, keys::IPC_NEWEST_BRICK), digests);
+            let disagree = digests.iter().flatten().any(|of_set| of_set.len() > 1);
+            *absences.bricks_answer.lock() = Some(BricksAnswer { asked, newest_brick: newest?.pop_last(), disagree });
         }
         if !self.is_outdated() {
             return Ok(());
@@ -145,17 +147,6 @@ impl Switch {
             tracing::error!("the volume has new bricks, and no daemon gives its volfile; calls wait until one does");
         }
         Err(Errno::ENOTCONN.into())
-    }
-
-    /// The numbers with which the bricks answer an IPC.
-    async fn ask_each(&self, op: i32) -> Outcome<BTreeSet<u32>> {
-        match self.core.top().fop(&Context::default(), Ipc { op, xdata: None }).await {
-            Ok(reply) => Ok(reply.answers().as_chunks().0.iter().map(|number| u32::from_be_bytes(*number)).collect()),
-            // The caller's request must not go to a brick that returns before it was asked.
-            Err(failure) if failure.errno == Errno::ENOTCONN => Err(failure),
-            // GlusterFS's bricks and older ones of Mortar do not know the question.
-            Err(_) => Ok(BTreeSet::new()),
-        }
     }
 
     async fn catch_up(&self) {
@@ -193,6 +184,17 @@ impl Switch {
         }
         // Only the newest graph can tell that the file was removed after its move, so that the change is not lost.
         if self.core.absences.has_failed.load(Ordering::Acquire) { Err(Errno::ESTALE.into()) } else { Ok(reply) }
+    }
+}
+
+/// The numbers with which the bricks below `layer` answer an IPC.
+async fn ask_each(layer: &dyn Fops, op: i32) -> Outcome<BTreeSet<u32>> {
+    match layer.fop(&Context::default(), Ipc { op, xdata: None }).await {
+        Ok(reply) => Ok(reply.answers().as_chunks().0.iter().map(|number| u32::from_be_bytes(*number)).collect()),
+        // The caller's request must not go to a brick that returns before it was asked.
+        Err(failure) if failure.errno == Errno::ENOTCONN => Err(failure),
+        // GlusterFS's bricks and older ones of Mortar do not know the question.
+        Err(_) => Ok(BTreeSet::new()),
     }
 }
 

@@ -66,6 +66,12 @@ impl Switch {
         }
         let plan = before.plan(volfile)?;
         self.core.absences.expect(plan.new_bricks());
+        // A brick whose daemon is away runs on. A heal with it would take back the marks that are meant for its successor.
+        let dismissed = plan.dismissed(&before);
+        let retire = || dismissed.iter().for_each(|brick| brick.retire());
+        if !plan.new_bricks().is_empty() {
+            retire();
+        }
         let has_grown = absence::has_grown(before.volfile(), volfile);
         let adds_copies = !has_grown && plan.bricks_count() > before.bricks().len();
         let connect = match (has_grown, adds_copies) {
@@ -90,6 +96,7 @@ impl Switch {
             *core.absences.grown_at.lock() = Some(tokio::time::Instant::now());
         }
         core.graph.store(Arc::new(after));
+        retire();
         *core.absences.bricks_answer.lock() = None;
         core.tell(Upcall::BricksChanged);
         drop(closed);
