@@ -43,8 +43,8 @@ impl Filling {
     }
 
     /// Gives enough children the inodes that a change, an open or a POSIX lock needs. A failure is left to that request.
-    pub(crate) async fn prepare(&self, request: &mut Request) {
-        if self.too_few(request).is_some() && needs_inodes(request) {
+    pub(crate) async fn prepare(&self, ctx: &Context, request: &mut Request) {
+        if self.too_few(request).is_some() && needs_inodes(ctx, request) {
             Box::pin(self.spread_all(request)).await;
         }
     }
@@ -65,7 +65,7 @@ impl Filling {
             let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
             inodes.extend(children.get(model).fop(&root(), lookup).await.map(|found| found.stat.gfid));
         }
-        for gfid in inodes.into_iter().filter(|gfid| !gfid.is_root()) {
+        for gfid in inodes.into_iter().filter(|gfid| !gfid.is_root() && !gfid.is_null()) {
             self.spread(model, gfid, request).await;
         }
         if let Some(open) = open {
@@ -104,9 +104,11 @@ fn root() -> Context {
 }
 
 /// The locks of layers above need only one copy, and a heal may wait for what a release or an unlock ends.
-fn needs_inodes(request: &Request) -> bool {
+fn needs_inodes(ctx: &Context, request: &Request) -> bool {
     match request {
         Request::Lk(lk) => lk.kind != LockType::Unlock,
+        // Its answer is recorded on the directory, like a change.
+        Request::Lookup(_) => ctx.confirms,
         Request::Open(_) | Request::Opendir(_) | Request::Fsync(_) | Request::Fsyncdir(_) => true,
         _ => request.kind().is_change(),
     }

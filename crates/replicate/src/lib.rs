@@ -198,7 +198,7 @@ impl Replicate {
         // Children that are still connecting for the first time must not be taken for dead.
         self.upcalls.connections.settled.wait().await;
         self.fences.fence_missing(&request).await?;
-        self.dispatch.filling.prepare(&mut request).await;
+        self.dispatch.filling.prepare(ctx, &mut request).await;
         if is_change(ctx, &request) {
             let since = Instant::now();
             for _ in 1..EVICTED_MAX {
