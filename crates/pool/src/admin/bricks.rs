@@ -425,12 +425,12 @@ async fn put_in(
 ) -> Result<(Changed, Vec<Accuser>), Error> {
     let before = departure.volume;
     let place = place_of(before, old);
+    let witnesses = place.map(|index| others_of_set(before, index)).unwrap_or_default();
+    accuse(node, before, &witnesses, false, Marking::Anew).await?;
     // Since the copies were checked, a client may have fenced the brick that stays.
     if let Some(index) = place {
         fence_empty(node, before, index, departure.accept_loss).await?;
     }
-    let witnesses = place.map(|index| others_of_set(before, index)).unwrap_or_default();
-    accuse(node, before, &witnesses, false, Marking::Anew).await?;
     Ok((changed(node.write(command).await?), witnesses))
 }
 

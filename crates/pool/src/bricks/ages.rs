@@ -411,7 +411,8 @@ async fn outdate_others(node: &Node, own: &LocalBrick, record: &Record, others: 
             {
                 let (host, path) = (&brick.host, &brick.path);
                 return Err(Refused::Now(format!(
-                    "{host}:{path} may still serve old contents ({error}). This brick starts when they are gone, or when {host} is switched off."
+                    "{host}:{path} may still serve old contents ({error}). This brick starts when they are gone, or \
+                     when {host} is switched off."
                 )));
             }
         }

@@ -40,10 +40,6 @@ impl Exchange {
         self.note("is out of service");
         self.brick.set_in_service(false);
         sleep(takes).await;
-        if self.witness.as_ref().is_some_and(|pool| pool.fence(name(&self.brick)).is_err()) {
-            self.note("is put back as it is");
-            return self.brick.set_in_service(true);
-        }
         let accusers = loop {
             let accusers = self.accuse().await;
             if accusers.iter().any(|id| Some(*id) != self.arbiter) {
@@ -51,6 +47,10 @@ impl Exchange {
             }
             sleep(POLL).await;
         };
+        if self.witness.as_ref().is_some_and(|pool| pool.fence(name(&self.brick)).is_err()) {
+            self.note("is put back as it is");
+            return self.brick.set_in_service(true);
+        }
         let said: Vec<_> = self.others().map(|other| (name(other), self.testimony(other))).collect();
         let behind = if said.len() > 1 { behind(&said) } else { Vec::new() };
         let doubted = self.others().filter(|other| !accusers.contains(&other.id) || behind.contains(&name(other)));

@@ -137,7 +137,9 @@ impl Switch {
             let graph = self.graph();
             let digests = join_all(graph.sets().iter().map(|set| ask_each(&*set.layer, keys::IPC_BRICKS_DIGEST)));
             let (newest, digests) = tokio::join!(ask_each(&*graph.top, keys::IPC_NEWEST_BRICK), digests);
-            let disagree = digests.iter().flatten().any(|of_set| of_set.len() > 1);
+            // A server that is back knows better than a brick whose daemon is still away.
+            let has_lapsed = absences.contact.get().is_none_or(|contact| contact.has_lapsed());
+            let disagree = has_lapsed && digests.iter().flatten().any(|of_set| of_set.len() > 1);
             *absences.bricks_answer.lock() = Some(BricksAnswer { asked, newest_brick: newest?.pop_last(), disagree });
         }
         if !self.is_outdated() {
