@@ -55,7 +55,9 @@ fn an_outdated_accusation_brings_no_old_name_back() {
     cov_mark::check!(merge_leaves_a_removed_name_out);
     let faults = FaultSet::parse("kill,partition,disk,spikes").expect("a list of faults");
     let plain = Setup { leads: false, managed: false, patient: false, rule: None, ..MAIL };
-    check(Setup { scenario: Scenario::Arbiter, faults, operations: 12, seed: 129_008, ..plain });
+    for seed in [751, 1239] {
+        check(Setup { scenario: Scenario::Arbiter, faults, operations: 12, seed, ..plain });
+    }
 }
 
 #[test]
