@@ -18,18 +18,20 @@ use crate::tree::resolve::{gfid_of, is_dir};
 
 /// How long RMDIR waits until its tree is taken apart. The healer that sends it holds a lock meanwhile.
 const REMOVAL_WAITS: Duration = Duration::from_millis(250);
+/// More removals than this do not wait: a round that is still to come takes their trees along.
+const ROUNDS_ASKED_MAX: usize = 16;
 
 /// Ends the janitor when dropped.
 pub(crate) struct Janitor {
     /// Each message asks for a round, and is dropped at its end.
-    rounds: mpsc::Sender<mpsc::Sender<()>>,
+    rounds: mpsc::SyncSender<mpsc::Sender<()>>,
 }
 
 impl Janitor {
     /// Has the landfill emptied now, because a name in it still counts as a link of a file that lives on elsewhere.
     pub(crate) fn hurry(&self) -> impl Future<Output = ()> + use<> {
         let (round, ended) = mpsc::channel();
-        drop(self.rounds.send(round));
+        drop(self.rounds.try_send(round));
         async move { drop(tokio::task::spawn_blocking(move || ended.recv_timeout(REMOVAL_WAITS)).await) }
     }
 }
@@ -37,7 +39,7 @@ impl Janitor {
 /// Starts the janitor's thread. It keeps the brick open only while it works.
 pub(crate) fn start(landfill: Weak<Landfill>, interval: Option<Duration>) -> Option<Janitor> {
     let interval = interval?;
-    let (rounds, asked) = mpsc::channel();
+    let (rounds, asked) = mpsc::sync_channel(ROUNDS_ASKED_MAX);
     let started = std::thread::Builder::new().name("landfill".to_owned()).spawn(move || {
         while let _round @ (Ok(_) | Err(RecvTimeoutError::Timeout)) = asked.recv_timeout(interval) {
             let Some(landfill) = landfill.upgrade() else { return };
