@@ -16,7 +16,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::base::Target;
 use super::locks::HeldLock;
-use super::{markers, pieces};
+use super::{markers, pieces, sweep};
 use crate::format::Totals;
 use crate::layer::{as_root, is_gone};
 use crate::state::file::Base;
@@ -202,6 +202,8 @@ impl SizeTurn<'_> {
         if self.base.stat.nlink == 0 && geometry.count(size) > geometry.count(before.bytes()) {
             // The file is only open. If this client dies, the marker must cover the new pieces.
             markers::leave(target.layer, &as_root(target.ctx), target.file, size).await;
+            // The close will not sweep if the file has shrunk again by then.
+            sweep::wake(target.layer);
         }
         Ok(())
     }

@@ -80,6 +80,20 @@ async fn a_file_that_is_open_elsewhere_keeps_its_pieces_and_may_grow() {
     }
 }
 
+#[tokio::test]
+async fn a_removed_file_that_grows_and_shrinks_leaves_no_marker() {
+    let Some(volume) = Volume::new() else { return };
+    let client = volume.client();
+    let file = client.create("f").await;
+    client.unlink("f").await.unwrap();
+    tokio::time::sleep(SWEEPS).await;
+    client.write(file, 2 * PIECE, b"far").await.unwrap();
+    client.truncate(file, 0).await.unwrap();
+    assert_eq!(volume.markers(), 1);
+    client.close(file).await;
+    volume.swept(file.0).await;
+}
+
 /// The clients have no promises: for clients that have them, a brick keeps each removed file for a while.
 #[tokio::test]
 async fn wherever_a_client_dies_the_next_one_leaves_the_whole_file_or_nothing() {
