@@ -8,6 +8,7 @@ use std::time::Duration;
 use mortar_logic::guard::{BadGuardOption, Guard, KEY_FILE};
 use mortar_logic::locks;
 use mortar_logic::protection::Protection;
+use mortar_logic::replicate::roster::Roster;
 use mortar_logic::values::{boolean, byte_size};
 use mortar_rpc::tls::{CertificateFiles, HostKey};
 use mortar_types::Gfid;
@@ -50,6 +51,7 @@ pub struct ServerOptions {
     pub newest_brick: Option<u32>,
     /// See [`mortar_types::keys::IPC_BRICKS_DIGEST`].
     pub bricks_digest: Option<u32>,
+    pub roster: Option<Roster>,
     /// `server.manage-gids`: the brick looks up its callers' groups and caches the answer for this long
     /// (`server.gid-timeout`).
     pub manage_gids: Option<Duration>,
@@ -167,6 +169,7 @@ fn server_options(volfile: &Volfile, layer: &Layer<'_>, brick: &str) -> Result<S
         squash: squash(layer)?,
         newest_brick: layer.parsed("newest-brick", "a number")?,
         bricks_digest: layer.parsed("bricks-digest", "a number")?,
+        roster: layer.parsed(mortar_types::keys::ROSTER, "a roster")?,
         manage_gids: layer.switch("manage-gids", false)?.then_some(gid_timeout),
         outstanding_max: (outstanding > 0).then_some(outstanding),
         keepalive_idle: layer.seconds("transport.socket.keepalive-time", Duration::from_secs(20))?,

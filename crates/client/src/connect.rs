@@ -232,8 +232,12 @@ fn introduction(options: &Options, attempt: u64, volume_id: Option<Uuid>) -> Dic
     if options.takes_locks_over {
         dict.set(keys::TAKES_LOCKS_OVER, Value::Int(1));
     }
-    let optional =
-        [("username", &options.username), ("password", &options.password), ("subdir-mount", &options.subdir)];
+    let optional = [
+        ("username", &options.username),
+        ("password", &options.password),
+        ("subdir-mount", &options.subdir),
+        (keys::ROSTER, &options.roster),
+    ];
     for (key, value) in optional {
         if let Some(value) = value {
             dict.set(key, Value::str(value.clone()));

@@ -9,6 +9,7 @@ use mortar_api::access::PublicKey;
 use mortar_logic::guard::{FORMER_KEYS, KEY_FILE, RECONNECTS, SERVER_KEYS, of_list};
 use mortar_logic::values::{boolean, is_on};
 use mortar_rpc::tls::{CertificateFiles, ClientTls, Encryption, HostKey};
+use mortar_types::keys;
 use mortar_wire::volfile::VolfileVolume;
 use uuid::Uuid;
 
@@ -114,6 +115,8 @@ pub struct Options {
     pub keeps_times: bool,
     /// The brick is one of a set, whose changes are locked.
     pub is_in_set: bool,
+    /// See [`keys::ROSTER`].
+    pub roster: Option<String>,
     pub identity: Identity,
 }
 
@@ -157,6 +160,7 @@ impl Options {
             own_brick: true,
             keeps_times: true,
             is_in_set: false,
+            roster: None,
             identity: Identity::of_process("localhost"),
         }
     }
@@ -170,6 +174,7 @@ impl Options {
         options.port = number(section, "remote-port")?;
         options.username = section.option("username").map(str::to_owned);
         options.password = section.option("password").map(str::to_owned);
+        options.roster = section.option(keys::ROSTER).map(str::to_owned);
         options.tls = tls(section, options.password.is_some())?;
         options.former_server_keys = section.option(FORMER_KEYS).and_then(of_list).unwrap_or_default();
         options.reconnects = number(section, RECONNECTS)?.unwrap_or(0);

@@ -99,6 +99,11 @@ pub const AGE_MS: &str = "mortar.age-ms";
 pub const IPC_NEWEST_BRICK: i32 = 0x6d6f_000b;
 /// IPC's `op` that asks for a digest of the places of the bricks in a brick's set. [`ANSWERS`] holds four bytes.
 pub const IPC_BRICKS_DIGEST: i32 = 0x6d6f_000c;
+/// An option of a brick and of a connection to it: `mortar_logic`'s `Roster`. Clients repeat it in SETVOLUME; GlusterFS's
+/// do so with every option.
+pub const ROSTER: &str = "mortar.roster";
+/// IPC's `op` by which a client tells the [`ROSTER`] of a new graph that keeps the connection.
+pub const IPC_ROSTER: i32 = 0x6d6f_000d;
 /// IPC's `op` by which a client passes [`crate::Upcall::Silent`] on to all bricks, and the key of the process's id.
 pub const IPC_SILENT: i32 = 0x6d6f_0007;
 pub const SILENT: &str = "mortar.silent";

@@ -146,7 +146,8 @@ pub(crate) fn node_of(files: &Files) -> Option<Uuid> {
 /// Whether two volumes are the same in all that GlusterFS stores, apart from their versions.
 pub(crate) fn is_same_volume(one: &Volume, other: &Volume) -> bool {
     let stored = |volume: &Volume| {
-        let mut stored = Volume { next_brick: 0, version: 0, created_ms: 0, task: None, ..volume.clone() };
+        let mut stored =
+            Volume { next_brick: 0, version: 0, roster_version: 0, created_ms: 0, task: None, ..volume.clone() };
         stored.options.sort();
         stored
     };
@@ -217,6 +218,7 @@ pub(super) fn volume(files: &Files, name: &str, node: Uuid, peers: &[SitePeer]) 
         password: info.required("password")?,
         next_brick,
         version: info.required("version")?,
+        roster_version: 0,
         created_ms: 0,
         task: removal,
     };

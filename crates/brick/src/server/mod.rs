@@ -26,6 +26,7 @@ mod gids;
 mod handshake;
 mod lead;
 mod limits;
+mod outdated;
 mod refusals;
 mod sequence;
 mod session;

@@ -11,6 +11,7 @@ use mortar_api::volume::BrickClient;
 use mortar_logic::guard::Guard;
 use mortar_logic::locks::MountId;
 use mortar_logic::protection::Protection;
+use mortar_logic::replicate::roster::{Roster, UnknownCopies};
 use mortar_observe::metrics::Operations;
 use mortar_rpc::Procedure;
 use mortar_rpc::server::{Connection, IncomingCall, Peer, Program, Response, Room, Session};
@@ -33,6 +34,7 @@ use super::connection_name;
 use super::fds::{ClientFds, StoreFd};
 use super::file_usage::Use;
 use super::handshake::{AdmittedClient, setvolume};
+use super::outdated;
 use super::sequence::perform_all;
 use super::sink::ClientSink;
 use crate::auth::{Resolved, Rules};
@@ -66,6 +68,8 @@ pub(super) struct ClientSession {
     bound: RwLock<Option<Arc<AdmittedClient>>>,
     /// The connection that has replaced this one, if it takes the POSIX locks over.
     heir: OnceLock<ClientId>,
+    /// `None` if the client has not told it, as older ones do not.
+    roster: RwLock<Option<Roster>>,
     fds: Mutex<ClientFds>,
     bytes_received: AtomicU64,
     /// The time of the last request of an application: milliseconds since the brick's start, plus one; 0: never.
@@ -81,6 +85,7 @@ impl ClientSession {
             brick,
             connection,
             bound: RwLock::new(None),
+            roster: RwLock::new(None),
             fds: Mutex::new(ClientFds::default()),
             bytes_received: AtomicU64::new(0),
             heir: OnceLock::new(),
@@ -261,6 +266,7 @@ impl ClientSession {
             };
             let since = self.brick.stack.upcall.connect(self.id(), sink, &newcomer);
             reply.dict = reply.dict.into_dict().with(keys::EVICTIONS, Value::Uint(since)).into();
+            *self.roster.write() = outdated::told_roster(&params);
             *self.bound.write() = Some(Arc::new(bound));
             // A change of the options during the handshake has not found this client among the admitted.
             let newest = self.brick.options();
@@ -366,15 +372,8 @@ impl ClientSession {
             }
             bound.root.enter(&mut request);
         }
-        if let Request::Getxattr(Getxattr { name: Some(name), .. }) = &request
-            && name == keys::APPLICATION_IDLE
-        {
-            return Ok(self.application_idle());
-        }
-        if let Request::Ipc(Ipc { op: op @ (keys::IPC_NEWEST_BRICK | keys::IPC_BRICKS_DIGEST), .. }) = request {
-            let options = self.brick.options();
-            let number = if op == keys::IPC_NEWEST_BRICK { options.newest_brick } else { options.bricks_digest };
-            return Ok(AckReply::with_answers(number.into_iter().flat_map(u32::to_be_bytes)).into());
+        if let Some(reply) = self.answer_here(&request) {
+            return Ok(reply);
         }
         let anonymous = match self.enter_fds(&mut request) {
             Ok(anonymous) => anonymous,
@@ -410,7 +409,11 @@ impl ClientSession {
             }
             _ => None,
         };
-        let mut outcome = self.brick.stack.top.call(ctx, request).await;
+        let top = &*self.brick.stack.top;
+        let mut outcome = match self.unknown_copies() {
+            None => top.call(ctx, request).await,
+            Some(unknown) => Box::pin(outdated::perform(top, &unknown, ctx, request)).await,
+        };
         match &mut outcome {
             Ok(reply) => {
                 if let (Some(taken), Reply::ReadReply(read)) = (taken, &mut *reply) {
@@ -430,6 +433,27 @@ impl ClientSession {
             Err(_) => {}
         }
         outcome
+    }
+
+    /// Answers the requests that no layer below sees.
+    fn answer_here(&self, request: &Request) -> Option<Reply> {
+        let number = match request {
+            Request::Getxattr(Getxattr { name: Some(name), .. }) if name == keys::APPLICATION_IDLE => {
+                return Some(self.application_idle());
+            }
+            Request::Ipc(Ipc { op: keys::IPC_ROSTER, xdata }) => {
+                *self.roster.write() = xdata.as_ref().and_then(outdated::told_roster);
+                None
+            }
+            Request::Ipc(Ipc { op: keys::IPC_NEWEST_BRICK, .. }) => self.brick.options().newest_brick,
+            Request::Ipc(Ipc { op: keys::IPC_BRICKS_DIGEST, .. }) => self.brick.options().bricks_digest,
+            _ => return None,
+        };
+        Some(AckReply::with_answers(number.into_iter().flat_map(u32::to_be_bytes)).into())
+    }
+
+    fn unknown_copies(&self) -> Option<UnknownCopies> {
+        self.brick.options().roster.as_ref()?.unknown_to(self.roster.read().as_ref()?)
     }
 
     /// Answers [`keys::APPLICATION_IDLE`].

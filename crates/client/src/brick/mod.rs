@@ -126,6 +126,12 @@ impl BrickClient {
         self.shared.hurry.notify_one();
     }
 
+    /// Tells the brick the roster of the newest options. Call it once the layers above use all bricks of that roster.
+    pub fn adopt_roster(&self) {
+        let newest = &self.shared.options.load().roster;
+        self.shared.roster.send_if_modified(|roster| std::mem::replace(roster, newest.clone()) != *newest);
+    }
+
     /// Whether the connection is plain although its volume has been secured since, or has keys that are about to end.
     /// The caller picks the moment to [`Self::renew`], because running operations fail.
     pub fn awaits_keys(&self) -> bool {

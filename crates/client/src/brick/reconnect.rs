@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use mortar_types::fop::Ipc;
+use mortar_types::{Context, Dict, Value, keys};
 use tokio::sync::watch;
 
 use super::shared::Shared;
@@ -45,6 +47,8 @@ pub(super) async fn keep_connected(shared: Arc<Shared>) {
         if replaced.is_some() {
             Arc::make_mut(&mut options).takes_locks_over = true;
         }
+        let mut rosters = shared.roster.subscribe();
+        Arc::make_mut(&mut options).roster.clone_from(&rosters.borrow_and_update());
         let volume_id = *shared.volume_id.lock();
         let connected = connect::connect(&options, generation.0 - 1, volume_id, Arc::new(events)).await;
         let connected = connected.inspect_err(|_| options.mounted_dir.excuse(&options.name));
@@ -54,7 +58,7 @@ pub(super) async fn keep_connected(shared: Arc<Shared>) {
         let wait = match connected {
             Ok(ready) => {
                 let since = Instant::now();
-                replaced = use_connection(&shared, ready, generation, touch, &answers, &mut ended).await;
+                replaced = use_connection(&shared, ready, generation, touch, &answers, rosters, &mut ended).await;
                 if replaced.is_some() {
                     continue;
                 }
@@ -85,6 +89,7 @@ async fn use_connection(
     generation: Generation,
     touch: EvictionState,
     answers: &Answers,
+    rosters: watch::Receiver<Option<String>>,
     ended: &mut watch::Receiver<Option<String>>,
 ) -> Option<Arc<Link>> {
     if let Some(id) = ready.volume_id {
@@ -114,11 +119,22 @@ async fn use_connection(
             // The connection's task holds the sender, and sends the reason before it ends.
             _ = ended.wait_for(Option::is_some) => None,
             () = link.renewal.notified() => Some(Arc::clone(&link)),
+            () = tell_rosters(&link, rosters), if link.abilities.compounds => None,
         }
     } else {
         let reason = ended.borrow().clone().unwrap_or_default();
         shared.attempt_failed(ConnectError::Broken { endpoint: link.endpoint.clone(), reason });
         None
+    }
+}
+
+/// Tells the brick each roster after that of the handshake, for as long as the client exists.
+async fn tell_rosters(link: &Link, mut rosters: watch::Receiver<Option<String>>) {
+    while rosters.changed().await.is_ok() {
+        let xdata =
+            rosters.borrow_and_update().clone().map(|roster| Dict::new().with(keys::ROSTER, Value::str(roster)));
+        // An older brick refuses. If the connection has ended, the next handshake tells the roster.
+        drop(link.call(&Context::default(), &Ipc { op: keys::IPC_ROSTER, xdata }.into()).await);
     }
 }
 

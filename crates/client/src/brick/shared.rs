@@ -22,6 +22,8 @@ use crate::unsynced::Unsynced;
 pub(super) struct Shared {
     pub(super) name: String,
     pub(super) options: ArcSwap<Options>,
+    /// The roster of the graph in use. `options` may have that of the next graph.
+    pub(super) roster: watch::Sender<Option<String>>,
     /// The connection in use. Set after SETVOLUME and the reopening of files, and cleared when it ends.
     pub(super) link: ArcSwapOption<Link>,
     pub(super) fds: Mutex<Fds>,
@@ -50,6 +52,7 @@ impl Shared {
     pub(super) fn new(options: Options) -> Self {
         Self {
             name: options.name.clone(),
+            roster: watch::Sender::new(options.roster.clone()),
             options: ArcSwap::from_pointee(options),
             link: ArcSwapOption::empty(),
             fds: Mutex::new(Fds::default()),

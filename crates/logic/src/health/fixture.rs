@@ -86,6 +86,7 @@ impl Pool {
             password: Uuid::nil(),
             next_brick: 9,
             version: 1,
+            roster_version: 0,
             created_ms: 0,
             task: None,
         };

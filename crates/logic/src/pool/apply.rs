@@ -166,16 +166,26 @@ fn create_volume(state: &mut PoolConfig, new: &NewVolume) -> Result<Applied, Ref
 }
 
 /// Puts a changed volume in the place of the old one.
-fn enter(state: &mut PoolConfig, volume: Volume) -> Applied {
+fn enter(state: &mut PoolConfig, mut volume: Volume) -> Applied {
     let old = state.volumes.get(&volume.name);
     debug_assert!(old.is_none_or(|old| old.id == volume.id), "a changed volume keeps its id, which its bricks carry");
     debug_assert!(
         old.is_none_or(|old| old.next_brick <= volume.next_brick),
         "brick numbers never go back, because changelogs are named by them"
     );
+    if old.is_some_and(|old| has_changed_a_set(old, &volume)) {
+        volume.roster_version = volume.version;
+    }
     let applied = changed_volume(&volume);
     state.volumes.insert(volume.name.clone(), volume);
     applied
+}
+
+/// Adding or removing whole sets does not count.
+fn has_changed_a_set(old: &Volume, new: &Volume) -> bool {
+    let has_moved =
+        old.bricks.iter().zip(&new.bricks).any(|(old, new)| (&old.host, &old.path) != (&new.host, &new.path));
+    old.layout != new.layout || old.bricks.len() == new.bricks.len() && has_moved
 }
 
 fn enter_if_changed(state: &mut PoolConfig, volume: Option<Volume>) -> Applied {

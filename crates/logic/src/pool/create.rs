@@ -46,6 +46,7 @@ pub(super) fn volume(state: &PoolConfig, new: &NewVolume) -> Result<Volume, Refu
         username: new.username,
         password: new.password,
         version: 1,
+        roster_version: 0,
         created_ms: new.created_ms,
         task: None,
     })

@@ -165,6 +165,9 @@ pub struct Volume {
     pub next_brick: u32,
     /// Bumped at each change.
     pub version: u64,
+    /// The `version` with which a set last gained, lost or exchanged a brick.
+    #[serde(default)]
+    pub roster_version: u64,
     /// Milliseconds since 1970.
     pub created_ms: u64,
     /// The rebalance or removal of bricks that runs, or the last one.

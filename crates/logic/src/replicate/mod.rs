@@ -11,6 +11,7 @@
 //! * [`informed`]: which copies know what became of something;
 //! * [`lookup`]: what a lookup's replies add up to;
 //! * [`refusal`]: a change of names that only copies did that should have refused it;
+//! * [`roster`]: the copies that a client with an old volfile passes by;
 //! * [`unsynced`]: which copies may have forgotten a change in a power cut;
 //! * [`verdict`]: what a change's outcomes mean for the caller and for the counters.
 
@@ -27,5 +28,6 @@ pub mod read_child;
 pub mod readable;
 pub mod reclaim;
 pub mod refusal;
+pub mod roster;
 pub mod unsynced;
 pub mod verdict;

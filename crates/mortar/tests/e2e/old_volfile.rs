@@ -3,28 +3,32 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use mortar_testkit::lab::{Host, Lab};
+use mortar_testkit::lab::{Host, Lab, Options};
 use mortar_testkit::needs::{self, Need};
 use mortar_testkit::wait;
 
-use crate::cluster::{self, SPOOL};
-use crate::steps::{soon, volume};
+use crate::cluster::{self, SPOOL, Systems};
+use crate::steps::{PATIENCE, soon, volume};
 
 fn run(test: &str, work: impl FnOnce() -> Result<()>) {
-    if needs::met(test, &[&needs::LAB[..], &[Need::Program("nft", "nftables")]].concat()) {
+    if needs::met(test, &cluster::with_glusterfs(&[&needs::LAB[..], &[Need::Program("nft", "nftables")]].concat())) {
         cluster::must(work());
     }
 }
 
 /// A pool of three, and a mount from gfs1 that has written a mail.
-fn mounted(bricks: &str) -> Result<Lab> {
-    let lab = cluster::lab(3)?;
+fn mounted_by(systems: Systems, bricks: &str) -> Result<Lab> {
+    let lab = cluster::lab_of(Options::howto(3, Some(cluster::binary())), |host| systems.of(host))?;
     lab.host("gfs1").ok("gluster peer probe gfs2 && gluster peer probe gfs3")?;
     volume(&lab, &format!("create imap0 {bricks} force"))?;
     volume(&lab, "start imap0")?;
     cluster::mount_at(&lab, "kolab", SPOOL)?;
     lab.host("kolab").ok(&append("old"))?;
     Ok(lab)
+}
+
+fn mounted(bricks: &str) -> Result<Lab> {
+    mounted_by(Systems::OURS, bricks)
 }
 
 fn append(line: &str) -> String {
@@ -105,5 +109,59 @@ fn no_heal_takes_a_replaced_brick_that_runs_on_for_its_successor() {
         };
         ensure!(!wait::until(Duration::from_secs(12), is_forgiven), "nothing says that the new brick is empty");
         Ok(())
+    });
+}
+
+/// Changes the bricks while GlusterFS's client follows a daemon that is cut off, and has that client make each kind of change.
+fn bricks_accuse_for_glusterfs(bricks: &str, words: &str) -> Result<()> {
+    let lab = mounted_by(Systems::THEIR_CLIENT, bricks)?;
+    let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
+    kolab.ok(&format!("cd {SPOOL} && mkdir from to made removed && touch from/f removed/f mode"))?;
+    drop_packets(gfs1, "ip saddr { gfs2, gfs3 }")?;
+    bring_in(&lab, words)?;
+    kolab.ok(&append("new"))?;
+    kolab.ok(&format!("cd {SPOOL} && mv from/f to && echo x > made/f && rm removed/f && chmod 700 mode && ls -lR"))?;
+    let has_all = "grep new mail && grep x made/f && test -e to/f -a ! -e from/f -a ! -e removed/f -a -x mode";
+    soon(lab.host("gfs3"), &format!("cd /srv/gfs/c && {has_all}"))?;
+    gfs1.ok("nft delete table ip cut")?;
+    leaves_no_marks(&lab)
+}
+
+/// Waits until the mount's changes reach the new brick by themselves, and no brick accuses another one of them.
+fn leaves_no_marks(lab: &Lab) -> Result<()> {
+    soon(lab.host("gfs2"), "gluster volume heal imap0 disable")?;
+    let mut names = 0..;
+    let is_unmarked = || {
+        let name = names.next().unwrap_or_default();
+        let marks = format!("getfattr -d -e hex -m afr.imap0 /srv/gfs/b/{name} | grep '=0x.*[1-9]'");
+        lab.host("kolab").ok(&format!("sleep 1; echo x | dd conv=fsync of={SPOOL}/{name}")).is_ok()
+            && lab.host("gfs2").ok(&marks).is_err()
+            && lab.host("gfs3").ok(&format!("grep x /srv/gfs/c/{name}")).is_ok()
+    };
+    ensure!(wait::until(PATIENCE, is_unmarked), "the bricks still take the mount for outdated");
+    Ok(())
+}
+
+#[test]
+fn an_added_copy_gets_what_an_outdated_glusterfs_client_changes() {
+    run("an_added_copy_gets_what_an_outdated_glusterfs_client_changes", || {
+        bricks_accuse_for_glusterfs("gfs2:/srv/gfs/b", "add-brick imap0 replica 2 gfs3:/srv/gfs/c")
+    });
+}
+
+#[test]
+fn a_successor_gets_what_an_outdated_glusterfs_client_changes() {
+    run("a_successor_gets_what_an_outdated_glusterfs_client_changes", || {
+        let words = "replace-brick imap0 gfs1:/srv/gfs/a gfs3:/srv/gfs/c commit";
+        bricks_accuse_for_glusterfs("replica 3 @a gfs2:/srv/gfs/b gfs2:/srv/gfs/d", words)
+    });
+}
+
+#[test]
+fn a_mount_that_keeps_its_connections_tells_them_its_new_bricks() {
+    run("a_mount_that_keeps_its_connections_tells_them_its_new_bricks", || {
+        let lab = mounted("replica 2 @a gfs2:/srv/gfs/b")?;
+        bring_in(&lab, "add-brick imap0 replica 3 gfs3:/srv/gfs/c")?;
+        leaves_no_marks(&lab)
     });
 }

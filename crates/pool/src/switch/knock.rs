@@ -193,6 +193,7 @@ mod tests {
             password: Uuid::from_u128(password),
             next_brick: 0,
             version: 1,
+            roster_version: 0,
             created_ms: 0,
             task: None,
         };

@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
-use mortar_logic::pool::{Brick, Volume, VolumeLayout, brick_number};
-use sha2::{Digest as _, Sha256};
+use mortar_logic::pool::{Volume, VolumeLayout, brick_number};
+use mortar_types::keys;
 
 use super::client::io_stats_options;
 use super::graph::{Graph, Values};
+use super::places::{digest_of_places, roster};
 
 /// What the node knows of the brick's surroundings.
 #[derive(Debug, Clone, Copy)]
@@ -105,6 +106,7 @@ fn server(graph: &mut Graph, volume: &Volume, index: usize, values: &Values<'_>)
         // Only Mortar's bricks know these options.
         server.set("newest-brick", newest.to_string());
         server.set("bricks-digest", digest_of_places(&volume.bricks[volume.set_of(index)]).to_string());
+        server.set(keys::ROSTER, roster(volume, index).to_string());
     }
     if let Some(users) = values.get("auth.ssl-allow") {
         server.set(format!("auth.login.{path}.ssl-allow"), users);
@@ -113,11 +115,4 @@ fn server(graph: &mut Graph, volume: &Volume, index: usize, values: &Values<'_>)
     if let Some(addresses) = values.get("auth.reject") {
         server.set(format!("auth.addr.{path}.reject"), addresses);
     }
-}
-
-/// Bricks of different releases are compared by this, so it must not change.
-fn digest_of_places(bricks: &[Brick]) -> u32 {
-    let hash = bricks.iter().fold(Sha256::new(), |hash, brick| hash.chain_update(brick.node).chain_update(&brick.path));
-    let [a, b, c, d, ..]: [u8; 32] = hash.finalize().into();
-    u32::from_be_bytes([a, b, c, d])
 }

@@ -1,8 +1,10 @@
 //! Graphs of the client side: mounts, the self-heal daemon, rebalance.
 
 use mortar_logic::pool::{Brick, Member, Volume, VolumeLayout, fence, options};
+use mortar_types::keys;
 
 use super::graph::{Graph, Translator, Values, is_true};
+use super::places::roster;
 
 /// The brick name of a volume's thin arbiter is this and the volume's name.
 pub(crate) const THIN_ARBITER_PREFIX: &str = "thin-arbiter/";
@@ -165,7 +167,7 @@ pub(super) fn io_stats_options(graph: &mut Graph, values: &Values<'_>, role: &st
 
 /// One connection per brick, and the clusters over them; answers the names of what goes below distribute.
 fn clients_and_clusters(graph: &mut Graph, volume: &Volume, trust: Trust) -> Vec<String> {
-    let clients: Vec<Translator> = volume.bricks.iter().map(|brick| brick_client(volume, brick, trust)).collect();
+    let clients: Vec<Translator> = (0..volume.bricks.len()).map(|index| brick_client(volume, index, trust)).collect();
     let names: Vec<String> = clients.iter().map(|client| client.name().to_owned()).collect();
     for client in clients {
         graph.push(client);
@@ -210,9 +212,11 @@ fn replicate_name(volume: &Volume, index: usize) -> String {
     format!("{}-replicate-{index}", volume.name)
 }
 
-fn brick_client(volume: &Volume, brick: &Brick, trust: Trust) -> Translator {
+fn brick_client(volume: &Volume, index: usize, trust: Trust) -> Translator {
+    let brick = &volume.bricks[index];
     let mut client = connection(volume, brick.brick_id.clone(), &brick.host, &brick.path, trust);
     client.set_tls_options(volume);
+    client.set(keys::ROSTER, roster(volume, index).to_string());
     client
 }
 

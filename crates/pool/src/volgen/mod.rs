@@ -10,6 +10,7 @@ mod check;
 mod client;
 mod graph;
 pub(crate) mod keys;
+mod places;
 
 pub use brick::{Surroundings, brick};
 pub use check::runs_here;

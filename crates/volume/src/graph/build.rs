@@ -125,6 +125,9 @@ impl Plan {
         let Builder { layers, sets, bricks, .. } = builder;
         let top = self.volfile.top().and_then(|section| layers.get(&section.name)).ok_or(GraphError::Empty)?;
         let top = Arc::clone(&top.fops);
+        for brick in &bricks {
+            brick.adopt_roster();
+        }
         let Self { volfile, options, wiring, .. } = self;
         let window_bytes = window_bytes(&volfile);
         Ok(Graph { top, volfile, window_bytes, options, wiring, bricks, sets, layers })
