@@ -69,6 +69,7 @@ impl UnknownCopies {
     pub fn accusations(&self, request: &Request) -> Vec<Xattrop> {
         let mark = |slot| Changelog::in_slot(slot, 1);
         let (inodes, counters): ([Option<Gfid>; 2], _) = match request.effect() {
+            Effect::Marks if has_other_counters(request) => ([request.gfid(), None], mark(Slot::Metadata)),
             Effect::Reads | Effect::Marks | Effect::Unserved => return Vec::new(),
             Effect::Contents => ([request.gfid(), None], mark(Slot::Data)),
             Effect::Attributes | Effect::Xattrs => ([request.gfid(), None], mark(Slot::Metadata)),
@@ -91,7 +92,7 @@ impl UnknownCopies {
         else {
             return;
         };
-        if !dict.iter().any(|(key, _)| key.starts_with(keys::XATTR_AFR_PREFIX) && key != keys::XATTR_AFR_DIRTY) {
+        if !dict.keys().any(|key| key.starts_with(keys::XATTR_AFR_PREFIX) && key != keys::XATTR_AFR_DIRTY) {
             return;
         }
         for key in &self.keys {
@@ -100,6 +101,12 @@ impl UnknownCopies {
             dict.set(key.clone(), value(Changelog(raised)));
         }
     }
+}
+
+/// Whether an xattrop has more than marks, such as the size of a sharded file.
+fn has_other_counters(request: &Request) -> bool {
+    let (Request::Xattrop(Xattrop { dict, .. }) | Request::Fxattrop(Fxattrop { dict, .. })) = request else { return false };
+    dict.iter().flat_map(Dict::keys).any(|key| !key.starts_with(keys::XATTR_AFR_PREFIX))
 }
 
 fn value(counters: Changelog) -> Value {
@@ -149,6 +156,15 @@ mod tests {
         let rename = Rename { old_parent: one, new_parent: two, old_name, new_name, xdata: None };
         assert_eq!(unknown.accusations(&rename.into()), [two, one].map(|dir| marks(dir, &[("b", [1, 0, 1])])));
         assert_eq!(unknown.accusations(&Stat { gfid: one, xdata: None }.into()), []);
+    }
+
+    #[test]
+    fn a_new_size_of_a_sharded_file_is_a_change_and_a_mark_is_none() {
+        let (unknown, gfid) = (unknown("2,a=1,b=2", "1,a=1").unwrap(), Gfid([1; 16]));
+        let dict = Some(Dict::new().with("trusted.glusterfs.shard.file-size", Value::ptr(vec![1; 32])));
+        let resize = Xattrop { gfid, op: XattropOp::AddArray64, dict, xdata: None };
+        assert_eq!(unknown.accusations(&resize.into()), [marks(gfid, &[("b", [0, 1, 0])])]);
+        assert_eq!(unknown.accusations(&marks(gfid, &[("dirty", [1, 0, 0])]).into()), []);
     }
 
     #[test]
