@@ -4,8 +4,8 @@
 //! client holds an inodelk, and while it waits or runs no new inodelk is granted, except to clients that hold one
 //! already. Locks of internal callers (pid below zero) neither hold a removal up nor are held up by one.
 //!
-//! Distribute's locks are exempt too, unlike in GlusterFS. Their holders change names on the replica sets below, and a
-//! removal has already locked those names when it reaches the barrier, so the two would deadlock.
+//! The locks of layers above the replica sets are exempt too, unlike in GlusterFS. Their holders change names on those
+//! sets, and a removal has already locked the names when it reaches the barrier, so the two would deadlock.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -98,7 +98,7 @@ impl Inode {
         on_conflict: OnConflict,
     ) {
         let ticket = request.ticket;
-        let barred = !is_of_distribute(&domain) && self.bars(&request.caller);
+        let barred = !is_above_sets(&domain) && self.bars(&request.caller);
         let full = self.is_full(scope.config);
         let queue = domain_mut(&mut self.inodelks, domain.clone());
         let refused = if barred {
@@ -192,7 +192,7 @@ impl Inode {
         if removals.is_empty() {
             return;
         }
-        for (domain, queue) in self.inodelks.iter_mut().filter(|(domain, _)| !is_of_distribute(domain)) {
+        for (domain, queue) in self.inodelks.iter_mut().filter(|(domain, _)| !is_above_sets(domain)) {
             for lock in &mut queue.granted {
                 if removals.iter().any(|removal| holds_up(&lock.caller, removal.client))
                     && lock.take_notice(config, *now)
@@ -316,7 +316,7 @@ impl Inode {
         }
         let has_removals = self.removals_running > 0 || !self.removals_waiting.is_empty();
         for (domain, queue) in &self.inodelks {
-            queue.assert_invariants(has_removals && !is_of_distribute(domain));
+            queue.assert_invariants(has_removals && !is_above_sets(domain));
         }
         for (_, queue) in &self.entrylks {
             queue.assert_invariants(false);
@@ -360,7 +360,7 @@ impl Inode {
         };
         let EventScope { config, now, gfid, actions } = scope;
         for (domain, queue) in &mut self.inodelks {
-            let is_open = !closed || is_of_distribute(domain);
+            let is_open = !closed || is_above_sets(domain);
             let may_try = |caller: &Caller| {
                 is_open || caller.pid.is_internal() || (!running && inside.contains(&caller.holder.client))
             };
@@ -432,13 +432,14 @@ fn settle<C: Claim>(
 
 /// The holders of the inodelks that count for the removal barrier.
 fn inodelk_callers(inodelks: &[(Bytes, Queue<InodeClaim>)]) -> impl Iterator<Item = &Caller> {
-    let counted = inodelks.iter().filter(|(domain, _)| !is_of_distribute(domain));
+    let counted = inodelks.iter().filter(|(domain, _)| !is_above_sets(domain));
     counted.flat_map(|(_, queue)| queue.granted.iter().map(|lock| &lock.caller))
 }
 
-/// Whether the domain is one of distribute's: `dht.layout.heal`, `dht.file.migrate` (`dht-common.h`).
-fn is_of_distribute(domain: &[u8]) -> bool {
-    domain.starts_with(b"dht.")
+/// Distribute's domains are `dht.layout.heal` and `dht.file.migrate` (`dht-common.h`). GlusterFS's shard layer locks a file
+/// in `VOLUME-shard` while it removes or replaces it.
+fn is_above_sets(domain: &[u8]) -> bool {
+    domain.starts_with(b"dht.") || domain.ends_with(b"-shard")
 }
 
 fn holds_up(holder: &Caller, remover: ClientId) -> bool {

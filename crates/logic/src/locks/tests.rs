@@ -336,11 +336,20 @@ fn removals_and_internal_callers_pass_each_other() {
 /// and waits for the names.
 #[test]
 fn removals_and_distribute_s_locks_pass_each_other() {
+    removals_pass(b"dht.layout.heal");
+}
+
+#[test]
+fn removals_and_the_locks_of_glusterfs_s_shard_layer_pass_each_other() {
+    removals_pass(b"v-shard");
+}
+
+fn removals_pass(domain: &'static [u8]) {
     let mut lab = Lab::quiet();
     let layout = |client, kind| Inodelk {
         gfid: FILE,
         caller: caller(client, 1),
-        domain: Bytes::from_static(b"dht.layout.heal"),
+        domain: Bytes::from_static(domain),
         flock: flock(kind, 0, EOF),
     };
     let now = lab.now;
