@@ -47,7 +47,7 @@ impl<'a> Crew<'a> {
     /// Starts a phase of each work on each of `hosts` that can do it.
     pub(crate) fn start(&mut self, phase: Phase, hosts: &[&str]) -> Result<()> {
         for work in self.plan.works.clone() {
-            for host in hosts.iter().filter(|host| work.suits(host)) {
+            for host in hosts.iter().filter(|host| self.plan.takes_part(host, work)) {
                 let ledger = self.folder.join(format!("{}-{host}-{phase:?}-{}.jsonl", work.name, self.ledgers.len()));
                 let errors = File::create(ledger.with_extension("stderr"))?;
                 let child = self.command(work, phase, host, ledger.clone())?.stderr(errors).spawn()?;
@@ -63,7 +63,13 @@ impl<'a> Crew<'a> {
             work: work.name.to_owned(),
             phase,
             host: host.to_owned(),
-            hosts: self.plan.hosts.iter().filter(|host| work.suits(host)).map(|host| (*host).to_owned()).collect(),
+            hosts: self
+                .plan
+                .hosts
+                .iter()
+                .filter(|host| self.plan.takes_part(host, work))
+                .map(|host| (*host).to_owned())
+                .collect(),
             directory: PathBuf::from(self.directory()).join(work.name),
             ledger,
             stop: self.folder.join("stop"),

@@ -24,6 +24,8 @@ pub(crate) enum Call {
     Add(String),
     /// Adds one to a counter under its lock.
     Count(String),
+    /// A change that competes with those of other hosts, and whose effect is not judged.
+    Attempt(String),
     /// Reads all that the work has left, when the volume is whole again.
     Audit,
 }
@@ -42,7 +44,7 @@ pub(crate) enum Answer {
         from: Seconds,
         to: Seconds,
     },
-    /// Another host has the lock.
+    /// Another host has the lock, or an attempt is refused.
     Busy,
     /// Contents that no host has written.
     Damaged(String),

@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::clock::Seconds;
 use crate::event::{Aim, EVENTS, Event, Harm, Mark};
 use crate::settings::Settings;
-use crate::setup::{CLIENTS, FileSystem, Layout, Setup};
+use crate::setup::{CLIENTS, FileSystem, GLUSTERFS_CLIENT, Layout, Setup};
 use crate::work::{Trait, WORKS, Work};
 
 const ROUNDS_PER_CLUSTER: usize = 5;
@@ -105,6 +105,11 @@ impl Plan {
 
     pub(crate) fn has(&self, mark: Mark) -> bool {
         self.blows.iter().any(|blow| blow.event.has(mark))
+    }
+
+    pub(crate) fn takes_part(&self, host: &str, work: &Work) -> bool {
+        let is_calm = self.blows.iter().all(|blow| matches!(blow.event.harm, Harm::Nothing | Harm::Mount));
+        host != GLUSTERFS_CLIENT || work.has(Trait::Glusterfs) || is_calm && work.has(Trait::GlusterfsIfCalm)
     }
 
     pub(crate) fn starts_older(&self) -> bool {

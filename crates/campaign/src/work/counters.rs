@@ -12,13 +12,14 @@ use super::files::{KeptOpen, create_synced, open, write_synced};
 use super::{Trait, Work};
 use crate::clock::sleep;
 use crate::ledger::{Answer, Call};
+use crate::setup::GLUSTERFS_CLIENT;
 use crate::worker::Worker;
 
 pub(super) const SHORT: Work = Work {
     name: "counters",
     about: "Counters under fcntl and flock locks, for which hosts wait",
     share: 0.7,
-    traits: &[Trait::Locks],
+    traits: &[Trait::Locks, Trait::GlusterfsIfCalm],
     prepare,
     run: run_short,
     audit,
@@ -37,7 +38,7 @@ pub(super) const LONG: Work = Work {
     name: "long-locks",
     about: "Locks that are held through both events, while another host asks for them",
     share: 0.4,
-    traits: &[Trait::Locks, Trait::Lingers],
+    traits: &[Trait::Locks, Trait::Lingers, Trait::GlusterfsIfCalm],
     run: run_long,
     ..SHORT
 };
@@ -46,6 +47,7 @@ pub(super) const LONE: Work = Work {
     name: "lone-locks",
     about: "Counters that one host locks without pause, under a delegation, and another one seldom",
     share: 0.4,
+    traits: &[Trait::Locks],
     run: run_lone,
     ..SHORT
 };
@@ -59,13 +61,16 @@ pub(super) const CROSSED: Work = Work {
 };
 
 const COUNTERS: u64 = 6;
+/// GlusterFS's client caches files of up to 64 KiB whatever locks are taken, so it uses only the counters from this one on.
+const FIRST_LARGE: u64 = 4;
 
 fn name(index: u64) -> String {
     format!("counter{index}")
 }
 
 fn prepare(_: &Worker) -> Result<()> {
-    (0..COUNTERS).try_for_each(|index| create_synced(&name(index), &[0; 8]))
+    (0..COUNTERS)
+        .try_for_each(|index| create_synced(&name(index), &vec![0; if index < FIRST_LARGE { 8 } else { 65 << 10 }]))
 }
 
 fn run_short(worker: &Worker) {
@@ -130,9 +135,16 @@ impl<'a> Counter<'a> {
     /// Takes `locks` in turn, reads the number, calls `hold`, writes the next number and unlocks.
     fn count(&mut self, locks: &[FlockOperation], hold: impl FnOnce()) {
         let (index, clock) = (self.index, self.worker.job.clock);
+        let is_glusterfs = self.worker.job.host == GLUSTERFS_CLIENT;
+        if is_glusterfs && index < FIRST_LARGE {
+            return;
+        }
         let count = |file: &File| {
             let mut answer = Answer::Busy;
             if acquire(file, index, locks)? {
+                if is_glusterfs {
+                    rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).context("drop the pages")?;
+                }
                 let (from, number) = (clock.now(), read(file)? + 1);
                 hold();
                 // The write's success proves that the lock was held until the write began, and no longer.

@@ -9,6 +9,7 @@ mod mail;
 mod pages;
 pub(crate) mod regrow;
 mod replace;
+mod scramble;
 mod sqlite;
 mod thin;
 mod xattrs;
@@ -16,7 +17,6 @@ mod xattrs;
 use anyhow::Result;
 
 use crate::ledger::Answer;
-use crate::setup::GLUSTERFS_CLIENT;
 use crate::worker::Worker;
 
 pub(crate) static WORKS: &[Work] = &[
@@ -36,6 +36,7 @@ pub(crate) static WORKS: &[Work] = &[
     listings::WORK,
     xattrs::WORK,
     idle_dirs::WORK,
+    scramble::WORK,
 ];
 
 #[derive(Debug)]
@@ -68,14 +69,12 @@ pub(crate) enum Trait {
     Acl,
     /// GlusterFS's client takes part, because the work needs no promise that only Mortar's mount gives.
     Glusterfs,
+    /// It does so only if no server or link fails: it reclaims no lock, and its failed unlink can leave a hidden file.
+    GlusterfsIfCalm,
 }
 
 impl Work {
     pub(crate) fn has(&self, wanted: Trait) -> bool {
         self.traits.contains(&wanted)
-    }
-
-    pub(crate) fn suits(&self, host: &str) -> bool {
-        host != GLUSTERFS_CLIENT || self.has(Trait::Glusterfs)
     }
 }
