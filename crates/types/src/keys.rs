@@ -20,6 +20,8 @@ pub const POSIXLK_COUNT: &str = "glusterfs.posixlk-count";
 pub const PARENT_ENTRYLK: &str = "glusterfs.parent-entrylk";
 pub const XATTROP_ENTRY_CREATE: &str = "glusterfs.xattrop-entry-create";
 pub const XATTROP_ENTRY_DELETE: &str = "glusterfs.xattrop-entry-delete";
+/// The virtual xattr by which GlusterFS's clients take the POSIX locks of an fd to their next graph.
+pub const LOCKINFO: &str = "trusted.glusterfs.lockinfo";
 pub const XATTROP_PURGE_INDEX: &str = "glusterfs.xattrop-purge-index";
 pub const XATTROP_INDEX_GFID: &str = "glusterfs.xattrop_index_gfid";
 pub const XATTROP_DIRTY_GFID: &str = "glusterfs.xattrop_dirty_gfid";

@@ -151,6 +151,11 @@ impl Locks {
         });
     }
 
+    /// Gives the POSIX locks that came by one fd to an fd of another connection.
+    pub(crate) fn migrate(&self, gfid: Gfid, from: (ClientId, Fd), to: (ClientId, Fd)) {
+        self.run(self.shard(gfid), None, |table, now| table.handle_migration(gfid, from, to, now));
+    }
+
     /// Releases the locks that an evicted client has taken for its own use. The client does not know that yet, and asks
     /// for them again when it learns of the eviction.
     pub(crate) fn revoke(&self, client: ClientId) {

@@ -23,6 +23,12 @@ pub(super) fn replaces(new: &str, old: &str) -> bool {
     new == old && later > earlier
 }
 
+/// Whether `new` belongs to a later graph of the same process as `old`.
+pub(super) fn has_later_graph(new: &str, old: &str) -> bool {
+    let graph = |name: &str| name.split_once("-GRAPH_ID:")?.1.split_once('-')?.0.parse::<u64>().ok();
+    context(new).is_some() && context(new) == context(old) && graph(new) > graph(old)
+}
+
 /// The name without the connection's number: the same for all connections of one client.
 pub(super) fn client(name: &str) -> &str {
     numbered(name).map_or(name, |(client, _)| client)
@@ -45,6 +51,13 @@ mod tests {
         assert_eq!(process(FIRST), "kolab:12");
         assert_eq!([context(FIRST), context("something else")], [Some("a"), None]);
         assert_eq!(process("something else"), "something else");
+    }
+
+    #[test]
+    fn graphs_are_compared_within_a_process() {
+        let later = FIRST.replace("GRAPH_ID:0", "GRAPH_ID:10");
+        assert!(has_later_graph(&later, FIRST) && !has_later_graph(FIRST, &later) && !has_later_graph(FIRST, FIRST));
+        assert!(!has_later_graph(&later.replace("CTX_ID:a", "CTX_ID:b"), FIRST));
     }
 
     #[test]

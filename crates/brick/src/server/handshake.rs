@@ -77,6 +77,13 @@ impl AdmittedClient {
         rules.judge(&self.identity.claim(), resolved) != Verdict::Refused
     }
 
+    /// Whether the client is believed when it gives the name of `old`'s process.
+    pub(super) fn may_succeed(&self, old: &Self) -> bool {
+        (self.is_member || !old.trusted)
+            && (self.visitor.address == old.visitor.address
+                || old.visitor.key().is_none_or(|key| self.visitor.keys.contains(&key)))
+    }
+
     /// The client as this guard is to see it.
     pub(super) fn visitor_for(&self, guard: Option<&Guard>) -> Visitor {
         guard.map_or_else(|| self.visitor.clone(), |guard| guard.carried_over(&self.visitor))

@@ -10,6 +10,7 @@
 //! fds              a connection's fd numbers
 //! gids             the groups of a user, where the brick looks them up
 //! limits           holds a client to its rights
+//! outdated         accuses the copies that a client has not heard of
 //! subdir           mounts of one directory of the volume
 //! sequence, lead   requests that carry other requests; changes that this brick makes on all copies
 //! authors          the inodes that it changes for several clients

@@ -160,8 +160,9 @@ impl PosixLocks {
         self.granted.retain(|lock| lock.caller.holder.client != client || lock.fd != fd);
     }
 
-    pub(super) fn hand_over(&mut self, from: ClientId, to: ClientId, fd: Fd) {
-        for lock in self.granted.extract_if(.., |lock| lock.caller.holder.client == from).collect::<Vec<_>>() {
+    pub(super) fn hand_over(&mut self, is_meant: impl Fn(ClientId, Fd) -> bool, (to, fd): (ClientId, Fd)) {
+        for lock in self.granted.extract_if(.., |lock| is_meant(lock.caller.holder.client, lock.fd)).collect::<Vec<_>>()
+        {
             let caller = Caller { holder: Holder { client: to, ..lock.caller.holder }, ..lock.caller };
             self.set(PosixLock { caller, fd, ..lock });
         }

@@ -70,7 +70,7 @@ impl LockTable {
     pub fn client_replaced(&mut self, client: ClientId, heir: ClientId, fd: Fd, now: Duration) -> Vec<Action> {
         self.clients.remove(&client);
         self.for_each_of(client, now, |inode, scope| {
-            inode.posix.hand_over(client, heir, fd);
+            inode.posix.hand_over(|holder, _| holder == client, (heir, fd));
             inode.forget_client(scope, client, Errno::EAGAIN);
         })
     }
@@ -315,6 +315,23 @@ impl LockTable {
     pub fn handle_release(&mut self, gfid: Gfid, client: ClientId, fd: Fd, now: Duration) -> Vec<Action> {
         self.with_known_inode(gfid, now, |inode, scope| {
             inode.posix.release_fd(client, fd);
+            inode.regrant_posix(scope);
+        })
+    }
+
+    /// Gives the POSIX locks that came by one fd to an fd of another connection, unless that has ended.
+    pub fn handle_migration(
+        &mut self,
+        gfid: Gfid,
+        from: (ClientId, Fd),
+        to: (ClientId, Fd),
+        now: Duration,
+    ) -> Vec<Action> {
+        if !self.clients.contains_key(&to.0) {
+            return Vec::new();
+        }
+        self.with_known_inode(gfid, now, |inode, scope| {
+            inode.posix.hand_over(|client, fd| (client, fd) == from, to);
             inode.regrant_posix(scope);
         })
     }

@@ -105,7 +105,9 @@ impl UnknownCopies {
 
 /// Whether an xattrop has more than marks, such as the size of a sharded file.
 fn has_other_counters(request: &Request) -> bool {
-    let (Request::Xattrop(Xattrop { dict, .. }) | Request::Fxattrop(Fxattrop { dict, .. })) = request else { return false };
+    let (Request::Xattrop(Xattrop { dict, .. }) | Request::Fxattrop(Fxattrop { dict, .. })) = request else {
+        return false;
+    };
     dict.iter().flat_map(Dict::keys).any(|key| !key.starts_with(keys::XATTR_AFR_PREFIX))
 }
 

@@ -47,5 +47,6 @@ mod stored;
 mod stress;
 mod subdir;
 mod switch;
+mod their_locks;
 mod tombstones;
 mod witness;

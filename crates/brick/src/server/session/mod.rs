@@ -1,5 +1,7 @@
 //! One client connection: decodes calls, keeps fd numbers, passes fops down, encodes answers.
 
+mod next_graph;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -15,7 +17,7 @@ use mortar_logic::replicate::roster::{Roster, UnknownCopies};
 use mortar_observe::metrics::Operations;
 use mortar_rpc::Procedure;
 use mortar_rpc::server::{Connection, IncomingCall, Peer, Program, Response, Room, Session};
-use mortar_types::fop::{AckReply, DictReply, Getxattr, Ipc, Release, Releasedir};
+use mortar_types::fop::{AckReply, DictReply, Fgetxattr, Fsetxattr, Getxattr, Ipc, Release, Releasedir};
 use mortar_types::{
     Belief, ClientId, Context, Dict, Errno, Fd, FopKind, Gfid, Outcome, Pid, Reply, Request, Upcall, UpcallSink, Value,
     keys,
@@ -68,6 +70,7 @@ pub(super) struct ClientSession {
     bound: RwLock<Option<Arc<AdmittedClient>>>,
     /// The connection that has replaced this one, if it takes the POSIX locks over.
     heir: OnceLock<ClientId>,
+    graph: next_graph::GraphState,
     /// `None` if the client has not told it, as older ones do not.
     roster: RwLock<Option<Roster>>,
     fds: Mutex<ClientFds>,
@@ -89,6 +92,7 @@ impl ClientSession {
             fds: Mutex::new(ClientFds::default()),
             bytes_received: AtomicU64::new(0),
             heir: OnceLock::new(),
+            graph: next_graph::GraphState::default(),
             application_asked: AtomicU64::new(0),
             bytes_sent: AtomicU64::new(0),
             calls: AtomicU64::new(0),
@@ -191,9 +195,7 @@ impl ClientSession {
     pub(super) fn end_before(&self, new: &AdmittedClient, heir: Option<ClientId>) {
         if let Some(bound) = self.bound()
             && connection_name::replaces(&new.process_uuid, &bound.process_uuid)
-            && (new.is_member || !bound.trusted)
-            && (new.visitor.address == bound.visitor.address
-                || bound.visitor.key().is_none_or(|key| new.visitor.keys.contains(&key)))
+            && new.may_succeed(&bound)
         {
             tracing::info!(peer = %self.connection.peer(), "the client has connected anew");
             if let Some(heir) = heir {
@@ -361,6 +363,9 @@ impl ClientSession {
         root: Option<&Context>,
         mut request: Request,
     ) -> Outcome<Reply> {
+        if let Some(reply) = self.answer_here(&request) {
+            return Ok(reply);
+        }
         let protection = if ctx.is_internal() { Protection::None } else { self.brick.options().protection };
         if protection.refuses(&request) {
             return Err(Errno::EROFS.into());
@@ -371,9 +376,6 @@ impl ClientSession {
                 return Err(Errno::ENODATA.into());
             }
             bound.root.enter(&mut request);
-        }
-        if let Some(reply) = self.answer_here(&request) {
-            return Ok(reply);
         }
         let anonymous = match self.enter_fds(&mut request) {
             Ok(anonymous) => anonymous,
@@ -409,10 +411,16 @@ impl ClientSession {
             }
             _ => None,
         };
+        // Mortar's clients, which have keys, keep their connections for a new graph.
+        let is_glusterfs = !bound.has_key;
+        if is_glusterfs && request.kind() == FopKind::Lookup {
+            self.supersede_earlier_graphs();
+        }
         let top = &*self.brick.stack.top;
-        let mut outcome = match self.unknown_copies() {
-            None => top.call(ctx, request).await,
-            Some(unknown) => Box::pin(outdated::perform(top, &unknown, ctx, request)).await,
+        let mut outcome = match (request, self.unknown_copies()) {
+            (Request::Lk(lk), _) if is_glusterfs => Box::pin(self.lock_unless_superseded(ctx, lk)).await,
+            (request, Some(unknown)) => Box::pin(outdated::perform(top, &unknown, ctx, request)).await,
+            (request, None) => top.call(ctx, request).await,
         };
         match &mut outcome {
             Ok(reply) => {
@@ -440,6 +448,12 @@ impl ClientSession {
         let number = match request {
             Request::Getxattr(Getxattr { name: Some(name), .. }) if name == keys::APPLICATION_IDLE => {
                 return Some(self.application_idle());
+            }
+            Request::Fgetxattr(Fgetxattr { fd, name: Some(name), .. }) if name == keys::LOCKINFO => {
+                return Some(self.lockinfo(*fd));
+            }
+            Request::Fsetxattr(Fsetxattr { fd, dict: Some(xattrs), .. }) if xattrs.keys().eq([keys::LOCKINFO]) => {
+                return Some(self.take_locks(*fd, xattrs));
             }
             Request::Ipc(Ipc { op: keys::IPC_ROSTER, xdata }) => {
                 *self.roster.write() = xdata.as_ref().and_then(outdated::told_roster);

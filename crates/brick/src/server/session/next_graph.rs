@@ -1,0 +1,81 @@
+//! Carries the POSIX locks of a GlusterFS client to its next graph.
+//!
+//! Such a client makes new connections for a new graph, and opens its files again there. For each locked file it reads
+//! [`keys::LOCKINFO`] through the old fd and writes it through the new one. The value is a packed dict, which the client
+//! joins with those of the other copies.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use mortar_types::fop::{AckReply, DictReply, Flock, Lk, LockCmd, LockType};
+use mortar_types::{ClientId, Context, Dict, Errno, Fd, Outcome, Reply, Value, keys};
+use mortar_wire::dict_v3;
+
+use super::ClientSession;
+use crate::server::connection_name;
+
+/// What has become of the graph that a connection belongs to.
+#[derive(Default)]
+pub(super) struct GraphState {
+    first_use: OnceLock<()>,
+    is_superseded: AtomicBool,
+}
+
+impl ClientSession {
+    /// Names this connection and one of its fds, under a key that no other brick uses.
+    pub(super) fn lockinfo(&self, fd: Fd) -> Reply {
+        let entry = Dict::new().with(self.brick.process_uuid.clone(), Value::str(format!("{} {}", self.id().0, fd.0)));
+        let dict = Dict::new().with(keys::LOCKINFO, Value::ptr(dict_v3::encode(Some(&entry)).freeze()));
+        DictReply { len: 0, dict: Some(dict), xdata: None }.into()
+    }
+
+    /// Moves the locks of the fd that `xattrs` name to `fd`. A new or restarted brick finds none.
+    pub(super) fn take_locks(&self, fd: Fd, xattrs: &Dict) -> Reply {
+        if let Some((earlier, old)) = self.named_in(xattrs).filter(|(earlier, _)| self.follows(earlier)) {
+            let old = earlier.fds.lock().get(old);
+            let new = self.fds.lock().get(fd);
+            if let Some((old, new)) = old.zip(new) {
+                self.brick.stack.locks.migrate(new.gfid, (earlier.id(), old.fd), (self.id(), new.fd));
+            }
+        }
+        AckReply { xdata: None }.into()
+    }
+
+    fn named_in(&self, xattrs: &Dict) -> Option<(Arc<Self>, Fd)> {
+        let entries = dict_v3::decode(xattrs.get_bytes(keys::LOCKINFO)?.clone()).ok()??;
+        let (client, fd) = entries.get_str(&self.brick.process_uuid)?.split_once(' ')?;
+        let session = Arc::clone(self.brick.sessions.lock().get(&ClientId(client.parse().ok()?))?);
+        Some((session, Fd(fd.parse().ok()?)))
+    }
+
+    /// Whether this connection belongs to a later graph of the process that has the `earlier` one.
+    fn follows(&self, earlier: &Self) -> bool {
+        self.bound().zip(earlier.bound()).is_some_and(|(new, old)| {
+            connection_name::has_later_graph(&new.process_uuid, &old.process_uuid) && new.may_succeed(&old)
+        })
+    }
+
+    /// To be called for each lookup. The first one is the beginning of the client's change to this graph.
+    pub(super) fn supersede_earlier_graphs(&self) {
+        self.graph.first_use.get_or_init(|| {
+            for earlier in self.brick.sessions().iter().filter(|earlier| self.follows(earlier)) {
+                earlier.graph.is_superseded.store(true, Ordering::Release);
+            }
+        });
+    }
+
+    /// A lock that is granted after the change has begun may end with this connection, unnoticed. So the application
+    /// gets ENOLCK instead. FUSE would turn EINTR into an errno that only the kernel knows.
+    pub(super) async fn lock_unless_superseded(&self, ctx: &Context, lk: Lk) -> Outcome<Reply> {
+        let top = &self.brick.stack.top;
+        let reply = top.call(ctx, lk.clone().into()).await?;
+        // Any other request was answered at once, and an unlock would take what the owner had before it.
+        let has_waited = lk.cmd == LockCmd::SetWait && lk.kind != LockType::Unlock;
+        if !(has_waited && self.graph.is_superseded.load(Ordering::Acquire)) {
+            return Ok(reply);
+        }
+        let flock = Flock { kind: LockType::Unlock, ..lk.flock };
+        top.call(ctx, Lk { cmd: LockCmd::Set, kind: LockType::Unlock, flock, ..lk }.into()).await?;
+        Err(Errno::ENOLCK.into())
+    }
+}
