@@ -29,6 +29,7 @@ mod ledger;
 mod looking;
 mod lost_lock;
 mod mail;
+mod mappings;
 mod old_contents;
 mod old_volfile;
 mod outage;

@@ -1,6 +1,6 @@
 //! Open files and directories: the kernel's file handle numbers and what we know behind them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -77,6 +77,16 @@ impl HandleTable {
             open.iter().filter(|(_, handle)| wanted(handle)).map(|(number, _)| *number).collect()
         };
         (numbers(|handle| matches!(handle, Handle::File(_))), numbers(|handle| matches!(handle, Handle::Dir(_))))
+    }
+
+    /// One handle for each file that is open.
+    pub fn one_of_each_file(&self) -> Vec<Arc<FileHandle>> {
+        let (open, mut nodes) = (self.open.read(), HashSet::new());
+        let first = |handle: &Handle| match handle {
+            Handle::File(file) if nodes.insert(file.node) => Some(Arc::clone(file)),
+            _ => None,
+        };
+        open.values().filter_map(first).collect()
     }
 
     pub fn file(&self, number: HandleId) -> Option<Arc<FileHandle>> {

@@ -34,6 +34,7 @@ pub mod kernel_attr;
 pub mod listing;
 mod locking;
 mod lookup;
+mod mappings;
 mod memory;
 mod opening;
 mod pages;

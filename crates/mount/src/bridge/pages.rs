@@ -103,6 +103,13 @@ impl Pages {
         }
     }
 
+    /// Drops all pages of a file.
+    pub(super) async fn drop_all(&self, nodes: &NodeTable, node: NodeId) {
+        if nodes.drops_pages(node) {
+            self.drop_pages(node, 0..u64::MAX, PAGES_TIMEOUT).await;
+        }
+    }
+
     /// Drops the cached pages from `offset` on after an append. Its data is at `offset` or, if other writers append as
     /// well, later in the file.
     pub(super) async fn drop_appended(&self, nodes: &NodeTable, node: NodeId, offset: u64) {

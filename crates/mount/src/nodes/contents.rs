@@ -12,7 +12,7 @@ use crate::nodes::size::Size;
 
 /// Detects a change that no brick has recalled, and whose maker has set the modification time back, as `cp -p` may.
 /// The kernel compares only that time and the size.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ToldTimes {
     /// Both in nanoseconds, wrapped.
     mtime: u32,
@@ -23,7 +23,6 @@ pub(super) struct ToldTimes {
 impl ToldTimes {
     /// `cached`: since when the kernel may have pages.
     fn tell(&mut self, stat: &Iatt, cached: Option<Instant>) {
-        let wrapped = |time: Timespec| (time.sec as u32).wrapping_mul(1_000_000_000).wrapping_add(time.nsec);
         let (mtime, ctime) = (wrapped(stat.mtime), wrapped(stat.ctime));
         let is_hidden = mtime == self.mtime && ctime != self.ctime;
         self.has_stale_pages |= is_hidden && cached.is_some_and(|since| since.elapsed() >= PROMISED_FOR / 2);
@@ -31,7 +30,22 @@ impl ToldTimes {
     }
 }
 
+const fn wrapped(time: Timespec) -> u32 {
+    (time.sec as u32).wrapping_mul(1_000_000_000).wrapping_add(time.nsec)
+}
+
 impl NodeTable {
+    /// Whether the kernel's pages belong to these times.
+    pub(crate) fn has_told_times(&self, id: NodeId, stat: &Iatt) -> bool {
+        let current = ToldTimes { mtime: wrapped(stat.mtime), ctime: wrapped(stat.ctime), has_stale_pages: false };
+        self.table.lock().node(id).is_some_and(|node| node.times == current)
+    }
+
+    /// How old the oldest page may be; `None` if the kernel has none.
+    pub(crate) fn age_of_pages(&self, id: NodeId) -> Option<Duration> {
+        Some(self.table.lock().node(id)?.cached?.elapsed())
+    }
+
     /// Whether the kernel must drop its pages before it gets these attributes, although the size may be the same.
     pub(crate) fn has_stale_pages(&self, id: NodeId, stat: &Iatt) -> bool {
         let mut table = self.table.lock();

@@ -29,7 +29,7 @@ pub struct Running {
     mounted: Mounted,
     bridge: Arc<Bridge>,
     serving: JoinHandle<Result<(), session::SessionError>>,
-    _forgetting: AbortOnDropHandle<()>,
+    _upkeep: AbortOnDropHandle<()>,
 }
 
 impl Running {
@@ -50,12 +50,15 @@ impl Running {
         })?;
         bridge.attach(Arc::clone(&device));
         volume.subscribe(Invalidator::new(Arc::clone(&device), &bridge, session.expires_names()));
-        let forgetting = AbortOnDropHandle::new(tokio::spawn(node_limit::forget(device, Arc::clone(&bridge))));
+        let kept = Arc::clone(&bridge);
+        let upkeep = AbortOnDropHandle::new(tokio::spawn(async move {
+            tokio::join!(node_limit::forget(device, Arc::clone(&kept)), kept.keep_mappings_current());
+        }));
         let serving = tokio::spawn(session.serve());
         let (at, bytes) = (mounted.clone(), wishes.transfer_bytes_max);
         // This stats the mount itself for its device number, so it must not run on a thread that answers requests.
         tokio::task::spawn_blocking(move || at.set_read_ahead(bytes));
-        Ok(Self { mounted, bridge, serving, _forgetting: forgetting })
+        Ok(Self { mounted, bridge, serving, _upkeep: upkeep })
     }
 
     pub const fn mounted(&self) -> &Mounted {
