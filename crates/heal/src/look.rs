@@ -91,10 +91,11 @@ impl CopyStates {
     }
 
     pub fn attributes(&self) -> SubvolMap<Option<Attributes>> {
-        let writes = self.matrix(Slot::Data);
+        let (writes, changes) = (self.matrix(Slot::Data), self.matrix(Slot::Metadata));
         self.answers.map(|child, answer| {
             let has_stale_contents = writes.accusers(child) > 0;
-            answer.as_ref().ok().map(|look| Attributes { has_stale_contents, ..look.attributes() })
+            let is_only_behind = changes.accusers(child) > 0 && !changes.accuses_any(child);
+            answer.as_ref().ok().map(|look| Attributes { has_stale_contents, is_only_behind, ..look.attributes() })
         })
     }
 

@@ -21,6 +21,8 @@ pub struct Attributes {
     pub xattrs: Vec<(String, Bytes)>,
     /// Another copy accuses this one of having missed a write.
     pub has_stale_contents: bool,
+    /// The copy has missed changes of the attributes and has none of its own, such as one that a heal has only made.
+    pub is_only_behind: bool,
 }
 
 impl Attributes {
@@ -39,6 +41,7 @@ impl Attributes {
             ctime: stat.ctime,
             xattrs,
             has_stale_contents: false,
+            is_only_behind: false,
         }
     }
 
@@ -172,7 +175,12 @@ fn settle(locked: ChildSet, copies: &SubvolMap<Option<Attributes>>, resolve: Res
         (false, _) => match resolve {
             // The size says nothing about owner and mode.
             Resolve::Size | Resolve::Majority => None,
-            other => other.winner(locked, &as_copy),
+            Resolve::Child(_) => resolve.winner(locked, &as_copy),
+            // The heal of the contents may have given the newest times to a copy that is only behind.
+            other => other.winner(
+                locked.filter(|child| copies[child].as_ref().is_some_and(|copy| !copy.is_only_behind)),
+                &as_copy,
+            ),
         },
     };
     let Some(source) = winner else { return MetadataDecision::SplitBrain };
@@ -204,6 +212,18 @@ mod tests {
 
     fn only(child: usize) -> ChildSet {
         ChildSet::only(SubvolId(child))
+    }
+
+    #[test]
+    fn no_policy_takes_the_attributes_of_a_new_copy() {
+        let matrix = Matrix::from_rows(&[&[0, 1, 1], &[1, 0, 1], &[0, 0, 0]], &[0, 0, 0]);
+        let direction = find_direction(Slot::Metadata, &matrix, matrix.children(), None);
+        let copies = [0, 1, 2].map(|uid| {
+            let mtime = Timespec { sec: uid.into(), nsec: 0 };
+            Some(Attributes { uid, mtime, is_only_behind: uid == 2, ..Attributes::default() })
+        });
+        let decision = decide(&direction, matrix.children(), &copies.to_vec().into(), Resolve::Mtime);
+        assert!(matches!(decision, MetadataDecision::Heal(plan) if plan.source == SubvolId(1)), "{decision:?}");
     }
 
     #[test]
