@@ -22,6 +22,8 @@ pub const XATTROP_ENTRY_CREATE: &str = "glusterfs.xattrop-entry-create";
 pub const XATTROP_ENTRY_DELETE: &str = "glusterfs.xattrop-entry-delete";
 /// The virtual xattr by which GlusterFS's clients take the POSIX locks of an fd to their next graph.
 pub const LOCKINFO: &str = "trusted.glusterfs.lockinfo";
+/// In the GETLK by which GlusterFS's clients ask whether they may open a file on a brick that was away.
+pub const FD_REOPEN_STATUS: &str = "fd-reopen-status";
 pub const XATTROP_PURGE_INDEX: &str = "glusterfs.xattrop-purge-index";
 pub const XATTROP_INDEX_GFID: &str = "glusterfs.xattrop_index_gfid";
 pub const XATTROP_DIRTY_GFID: &str = "glusterfs.xattrop_dirty_gfid";
@@ -377,7 +379,7 @@ const KNOWN: &[&str] = &[
     IATT_IN_XATTR,
     MODE_IN_XATTR,
     WRITE_UPDATE_ATOMIC,
-    "fd-reopen-status",
+    FD_REOPEN_STATUS,
     "glusterfs.posix.acl",
     "glusterfs.posix.default_acl",
     "readdir-filter-directories",

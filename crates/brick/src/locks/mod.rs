@@ -151,6 +151,10 @@ impl Locks {
         });
     }
 
+    pub(crate) fn has_posix_locks(&self, gfid: Gfid, client: ClientId) -> bool {
+        self.shard(gfid).lock().table.has_posix_locks(gfid, client)
+    }
+
     /// Gives the POSIX locks that came by one fd to an fd of another connection.
     pub(crate) fn migrate(&self, gfid: Gfid, from: (ClientId, Fd), to: (ClientId, Fd)) {
         self.run(self.shard(gfid), None, |table, now| table.handle_migration(gfid, from, to, now));

@@ -154,6 +154,10 @@ impl Locks {
         if has(keys::DELEGATIONS) && self.offers_delegations() {
             xdata.get_or_insert_default().set(keys::DELEGATIONS, Value::Int(1));
         }
+        if has(keys::FD_REOPEN_STATUS) {
+            // The client writes its verdict into the reply's xdata, and opens nothing if there is none.
+            xdata.get_or_insert_default().set(keys::FD_REOPEN_STATUS, Value::Int(-1));
+        }
         Ok(LkReply { flock, xdata }.into())
     }
 

@@ -40,6 +40,7 @@ pub(super) struct AdmittedClient {
     pub(super) visitor: Visitor,
     /// The client's program can speak TLS.
     pub(super) has_key: bool,
+    pub(super) is_glusterfs: bool,
     rights: Rights,
     knows_password: bool,
     pub(super) op_version: u32,
@@ -217,6 +218,7 @@ async fn admit(
         limits: Limits::of(&rights, root.gfid()).map(Arc::new),
         visitor,
         has_key: params.contains(HAS_KEY),
+        is_glusterfs: params.get_str("client-version").is_some_and(|version| !version.starts_with("mortar")),
         rights,
         knows_password,
         op_version: params.get_u64("opversion").and_then(|version| version.try_into().ok()).unwrap_or(0),

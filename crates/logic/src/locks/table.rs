@@ -412,6 +412,12 @@ impl LockTable {
         self.inodes.get(&gfid).map_or(0, |inode| inode.posix.len())
     }
 
+    pub fn has_posix_locks(&self, gfid: Gfid, client: ClientId) -> bool {
+        self.inodes
+            .get(&gfid)
+            .is_some_and(|inode| inode.posix.granted.iter().any(|lock| lock.caller.holder.client == client))
+    }
+
     /// Whether a client holds or awaits an entry lock on exactly this name (GlusterFS `check_entrylk_on_basename`).
     pub fn is_name_locked(&self, parent: Gfid, name: &[u8]) -> bool {
         let Some(inode) = self.inodes.get(&parent) else { return false };

@@ -7,7 +7,7 @@ use mortar_testkit::wait;
 
 use crate::cluster::{self, SPOOL, Systems};
 use crate::script::Script;
-use crate::steps::{PATIENCE, soon, volume};
+use crate::steps::{PATIENCE, soon, stop_brick, volume};
 
 /// `KIND FILE`: waits for a lock, and holds it until `/run/unlock-KIND-NAME` exists.
 const HOLD: &str = "
@@ -25,6 +25,21 @@ while not os.path.exists(f'/run/unlock-{name}'):
     time.sleep(0.1)
 ";
 
+/// `FILE`: opens a file, writes to it while `/run/write` exists, and locks it when `/run/go` does.
+const LATE: &str = "
+import fcntl, os, sys, time
+fd = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT | os.O_SYNC)
+os.write(fd, b'x')
+os.mkdir('/run/opened')
+while not os.path.exists('/run/go'):
+    if os.path.exists('/run/write'):
+        os.write(fd, b'x')
+    time.sleep(0.1)
+fcntl.flock(fd, fcntl.LOCK_EX)
+os.mkdir('/run/locked')
+time.sleep(600)
+";
+
 /// `FILE`: makes and removes a file, while another host does the same.
 const CHURN: &str = "
 import contextlib, os, sys
@@ -34,15 +49,16 @@ for _ in range(200):
         os.unlink(sys.argv[1])
 ";
 
-/// A sharded volume, mounted on kolab by GlusterFS's client and on gfs1 by Mortar.
-fn run(test: &str, work: impl FnOnce(&Lab) -> Result<()>) {
+/// Two replicas with this value of `features.shard`, mounted on kolab by GlusterFS's client and on gfs1 by Mortar.
+fn run(test: &str, shard: &str, work: impl FnOnce(&Lab) -> Result<()>) {
     let wanted = cluster::with_glusterfs(&[&needs::LAB[..], &[Need::Program("python3", "python3")]].concat());
     if !needs::met(test, &wanted) {
         return;
     }
     let lab = cluster::lab_of(Options::howto(1, Some(cluster::binary())), |host| Systems::THEIR_CLIENT.of(host));
     cluster::must(lab.and_then(|lab| {
-        for words in ["create imap0 replica 2 @a @b force", "set imap0 features.shard on", "start imap0"] {
+        for words in ["create imap0 replica 2 @a @b force", &format!("set imap0 features.shard {shard}"), "start imap0"]
+        {
             volume(&lab, words)?;
         }
         ["kolab", "gfs1"].iter().try_for_each(|host| cluster::mount_at(&lab, host, SPOOL))?;
@@ -67,7 +83,7 @@ fn change_graph(lab: &Lab, words: &str, changes: u32) -> Result<()> {
 
 #[test]
 fn locks_outlive_a_change_of_glusterfs_s_graph() {
-    run("locks_outlive_a_change_of_glusterfs_s_graph", |lab| {
+    run("locks_outlive_a_change_of_glusterfs_s_graph", "on", |lab| {
         let (kolab, gfs1) = (lab.host("kolab"), lab.host("gfs1"));
         let locks = [("flock", "a"), ("lockf", "b"), ("flock", "awaited")];
         kolab.ok(&format!("cd {SPOOL} && touch a b awaited"))?;
@@ -95,9 +111,50 @@ fn locks_outlive_a_change_of_glusterfs_s_graph() {
     });
 }
 
+/// Has GlusterFS's client open and write a file, and lock it after `meanwhile`. Mortar's mount must not get it after `then`.
+fn locks_late(lab: &Lab, meanwhile: impl FnOnce() -> Result<()>, then: impl FnOnce() -> Result<()>) -> Result<()> {
+    let kolab = lab.host("kolab");
+    let _holder = Script::start(lab, "kolab", "late", LATE, &format!("{SPOOL}/f"))?;
+    soon(kolab, "test -e /run/opened")?;
+    meanwhile()?;
+    soon(kolab, "touch /run/go; test -e /run/locked")?;
+    then()?;
+    lab.host("gfs1").ok(&format!("flock -n -E 7 {SPOOL}/f true; test $? = 7")).map(drop)
+}
+
+#[test]
+fn glusterfs_locks_a_file_where_it_has_moved() {
+    run("glusterfs_locks_a_file_where_it_has_moved", "off", |lab| {
+        lab.host("kolab").ok(&format!("touch {SPOOL}/f"))?;
+        change_graph(lab, "add-brick imap0 @c @d force", 1)?;
+        let moves = || {
+            volume(lab, "remove-brick imap0 @a @b start")?;
+            soon(lab.host("gfs1"), "gluster volume status imap0 tasks | grep completed && test -s /srv/gfs/c/f")
+        };
+        locks_late(lab, moves, || Ok(()))
+    });
+}
+
+#[test]
+fn glusterfs_locks_on_a_brick_that_was_away_at_the_open() {
+    run("glusterfs_locks_on_a_brick_that_was_away_at_the_open", "off", |lab| {
+        let kolab = lab.host("kolab");
+        stop_brick(lab, "a")?;
+        let returns = || {
+            volume(lab, "start imap0 force")?;
+            soon(kolab, "test $(cat /var/log/glusterfs/*.log | grep -c 'client-0: Connected') -ge 2")?;
+            cluster::healed(lab, PATIENCE)?;
+            // A write has the client open the file on the brick.
+            kolab.ok("touch /run/write && sleep 2 && rm /run/write")?;
+            cluster::healed(lab, PATIENCE)
+        };
+        locks_late(lab, returns, || stop_brick(lab, "b"))
+    });
+}
+
 #[test]
 fn both_kinds_of_client_remove_one_sharded_file() {
-    run("both_kinds_of_client_remove_one_sharded_file", |lab| {
+    run("both_kinds_of_client_remove_one_sharded_file", "on", |lab| {
         let start = |host| Script::start(lab, host, host, CHURN, &format!("{SPOOL}/f"));
         let mut scripts = [start("kolab")?, start("gfs1")?];
         if !wait::until(PATIENCE, || !scripts.iter_mut().any(Script::runs)) {

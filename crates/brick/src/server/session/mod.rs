@@ -1,6 +1,6 @@
 //! One client connection: decodes calls, keeps fd numbers, passes fops down, encodes answers.
 
-mod next_graph;
+mod glusterfs_locks;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -70,7 +70,7 @@ pub(super) struct ClientSession {
     bound: RwLock<Option<Arc<AdmittedClient>>>,
     /// The connection that has replaced this one, if it takes the POSIX locks over.
     heir: OnceLock<ClientId>,
-    graph: next_graph::GraphState,
+    graph: glusterfs_locks::GraphState,
     /// `None` if the client has not told it, as older ones do not.
     roster: RwLock<Option<Roster>>,
     fds: Mutex<ClientFds>,
@@ -92,7 +92,7 @@ impl ClientSession {
             fds: Mutex::new(ClientFds::default()),
             bytes_received: AtomicU64::new(0),
             heir: OnceLock::new(),
-            graph: next_graph::GraphState::default(),
+            graph: glusterfs_locks::GraphState::default(),
             application_asked: AtomicU64::new(0),
             bytes_sent: AtomicU64::new(0),
             calls: AtomicU64::new(0),
@@ -411,14 +411,12 @@ impl ClientSession {
             }
             _ => None,
         };
-        // Mortar's clients, which have keys, keep their connections for a new graph.
-        let is_glusterfs = !bound.has_key;
-        if is_glusterfs && request.kind() == FopKind::Lookup {
+        if bound.is_glusterfs && request.kind() == FopKind::Lookup {
             self.supersede_earlier_graphs();
         }
         let top = &*self.brick.stack.top;
         let mut outcome = match (request, self.unknown_copies()) {
-            (Request::Lk(lk), _) if is_glusterfs => Box::pin(self.lock_unless_superseded(ctx, lk)).await,
+            (Request::Lk(lk), _) if bound.is_glusterfs => Box::pin(self.lock_for_glusterfs(ctx, lk)).await,
             (request, Some(unknown)) => Box::pin(outdated::perform(top, &unknown, ctx, request)).await,
             (request, None) => top.call(ctx, request).await,
         };

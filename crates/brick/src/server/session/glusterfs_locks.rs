@@ -1,4 +1,4 @@
-//! Carries the POSIX locks of a GlusterFS client to its next graph.
+//! Keeps the POSIX locks of a GlusterFS client valid when its graph changes or a file moves.
 //!
 //! Such a client makes new connections for a new graph, and opens its files again there. For each locked file it reads
 //! [`keys::LOCKINFO`] through the old fd and writes it through the new one. The value is a packed dict, which the client
@@ -7,8 +7,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use mortar_types::fop::{AckReply, DictReply, Flock, Lk, LockCmd, LockType};
-use mortar_types::{ClientId, Context, Dict, Errno, Fd, Outcome, Reply, Value, keys};
+use mortar_logic::distribute::linkto;
+use mortar_types::fop::{AckReply, DictReply, Fgetxattr, Flock, Fstat, Lk, LockCmd, LockType};
+use mortar_types::{ClientId, Context, Dict, Errno, Fd, Fops, Outcome, Reply, Value, keys};
 use mortar_wire::dict_v3;
 
 use super::ClientSession;
@@ -22,8 +23,13 @@ pub(super) struct GraphState {
 }
 
 impl ClientSession {
-    /// Names this connection and one of its fds, under a key that no other brick uses.
+    /// Names this connection and one of its fds, under a key that no other brick uses. If no copy does, the locks are lost,
+    /// and the client lets the descriptor fail.
     pub(super) fn lockinfo(&self, fd: Fd) -> Reply {
+        let open = self.fds.lock().get(fd);
+        if !open.is_some_and(|open| self.brick.stack.locks.has_posix_locks(open.gfid, self.id())) {
+            return DictReply { len: 0, dict: Some(Dict::new()), xdata: None }.into();
+        }
         let entry = Dict::new().with(self.brick.process_uuid.clone(), Value::str(format!("{} {}", self.id().0, fd.0)));
         let dict = Dict::new().with(keys::LOCKINFO, Value::ptr(dict_v3::encode(Some(&entry)).freeze()));
         DictReply { len: 0, dict: Some(dict), xdata: None }.into()
@@ -64,18 +70,35 @@ impl ClientSession {
         });
     }
 
-    /// A lock that is granted after the change has begun may end with this connection, unnoticed. So the application
-    /// gets ENOLCK instead. FUSE would turn EINTR into an errno that only the kernel knows.
-    pub(super) async fn lock_unless_superseded(&self, ctx: &Context, lk: Lk) -> Outcome<Reply> {
+    /// Performs an LK, and takes back a lock that would exclude nobody.
+    pub(super) async fn lock_for_glusterfs(&self, ctx: &Context, mut lk: Lk) -> Outcome<Reply> {
         let top = &self.brick.stack.top;
-        let reply = top.call(ctx, lk.clone().into()).await?;
-        // Any other request was answered at once, and an unlock would take what the owner had before it.
-        let has_waited = lk.cmd == LockCmd::SetWait && lk.kind != LockType::Unlock;
-        if !(has_waited && self.graph.is_superseded.load(Ordering::Acquire)) {
-            return Ok(reply);
+        if lk.cmd == LockCmd::Get || lk.kind == LockType::Unlock {
+            return top.call(ctx, lk.into()).await;
         }
+        lk.xdata.get_or_insert_default().set(keys::LOCK_AT_REST, Value::Int(1));
+        let mut reply = top.call(ctx, lk.clone().into()).await?;
+        let is_at_rest = reply.xdata_mut().take().is_some_and(|xdata| xdata.contains(keys::LOCK_AT_REST));
+        let errno = if !is_at_rest && self.has_moved(&lk).await {
+            // The client follows the file, and asks again there.
+            Errno::EREMOTE
+        } else if lk.cmd == LockCmd::SetWait && self.graph.is_superseded.load(Ordering::Acquire) {
+            // The lock would end with this connection. FUSE would turn EINTR into an errno that only the kernel knows.
+            Errno::ENOLCK
+        } else {
+            return Ok(reply);
+        };
         let flock = Flock { kind: LockType::Unlock, ..lk.flock };
         top.call(ctx, Lk { cmd: LockCmd::Set, kind: LockType::Unlock, flock, ..lk }.into()).await?;
-        Err(Errno::ENOLCK.into())
+        Err(errno.into())
+    }
+
+    /// Whether the open file has become a link file.
+    async fn has_moved(&self, &Lk { gfid, fd, .. }: &Lk) -> bool {
+        let (layer, root): (&dyn Fops, _) =
+            (&*self.brick.stack.locks, Context { client: self.id(), ..Context::default() });
+        let found = layer.fop(&root, Fstat { gfid, fd, xdata: None }).await;
+        let target = Fgetxattr { gfid, fd, name: Some(keys::XATTR_DHT_LINKTO.into()), xdata: None };
+        found.is_ok_and(|found| linkto::may_be_link(&found.stat)) && layer.fop(&root, target).await.is_ok()
     }
 }
