@@ -1,7 +1,7 @@
 //! Which port each local brick listens on: asked by clients on 24007, filled by the supervisor and by bricks that sign
 //! in themselves.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use mortar_types::ClientId;
@@ -31,6 +31,8 @@ pub(crate) struct Registration {
 pub(crate) struct Portmap {
     /// A value of `None`: the brick was registered earlier and does not run now.
     bricks: Mutex<HashMap<String, Option<Registration>>>,
+    /// The bricks whose process has been launched, and does not listen yet.
+    starting: Mutex<HashSet<String>>,
     registered: Notify,
 }
 
@@ -38,6 +40,15 @@ impl Portmap {
     pub(crate) fn register(&self, path: &str, registration: Registration) {
         self.bricks.lock().insert(path.to_owned(), Some(registration));
         self.registered.notify_waiters();
+    }
+
+    pub(crate) fn set_starting(&self, path: &str, is_starting: bool) {
+        let mut starting = self.starting.lock();
+        if is_starting {
+            starting.insert(path.to_owned())
+        } else {
+            starting.remove(path)
+        };
     }
 
     /// Forgets a brick, unless another process has registered it meanwhile.
@@ -53,16 +64,20 @@ impl Portmap {
         }
     }
 
-    /// The port of a brick; `None` if it does not run. Waits up to `patience` for a brick that has never run.
+    /// The port of a brick; `None` if it does not run. Waits up to `patience` for a brick that has never run, and
+    /// longer while it is starting.
     pub(crate) async fn port_of(&self, path: &str, patience: Duration) -> Option<u16> {
-        let until = Instant::now() + patience;
+        let mut until = Instant::now() + patience;
         loop {
             // Subscribe before reading the table, so that no registration is missed.
             let registered = self.registered.notified();
             if let Some(brick) = self.bricks.lock().get(path) {
                 return brick.map(|known| known.port);
             }
-            tokio::time::timeout_at(until, registered).await.ok()?;
+            if tokio::time::timeout_at(until, registered).await.is_err() {
+                self.starting.lock().get(path)?;
+                until += FIRST_HEARD;
+            }
         }
     }
 
@@ -90,6 +105,20 @@ mod tests {
         assert_eq!(map.port_of("/b", FIRST_START).await, Some(49152), "another registration is not forgotten");
         map.forget("/b", 49152);
         assert_eq!(map.port_of("/b", FIRST_START).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_waits_for_the_end_of_a_slow_start() {
+        for port in [Some(49152), None] {
+            let map = Portmap::default();
+            map.set_starting("/b", true);
+            let start = async {
+                tokio::time::sleep(3 * FIRST_START).await;
+                port.into_iter().for_each(|port| map.register("/b", Registration { port, pid: 1, by: None }));
+                map.set_starting("/b", false);
+            };
+            assert_eq!(tokio::join!(map.port_of("/b", FIRST_START), start).0, port);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -197,10 +197,13 @@ impl Keeper {
         let (watched, status, mut child) = match self.adopt().await {
             Some((watched, status)) => (watched, status, None),
             None if !self.is_admitted().await => return End::Otherwise,
-            None => match self.start().await {
-                Some((watched, status, child)) => (watched, status, Some(child)),
-                None => return End::Otherwise,
-            },
+            None => {
+                self.set_starting(true);
+                let started = self.start().await;
+                self.set_starting(false);
+                let Some((watched, status, child)) = started else { return End::Otherwise };
+                (watched, status, Some(child))
+            }
         };
         let running = Running { pid: status.pid, port: status.port };
         tracing::info!(process = %self.spec.name, pid = running.pid, port = running.port, adopted = child.is_none(), "running");
@@ -239,6 +242,12 @@ impl Keeper {
             }
         }
         false
+    }
+
+    fn set_starting(&self, is_starting: bool) {
+        if let Some(Brick { path, .. }) = &self.spec.brick {
+            self.portmap.set_starting(path, is_starting);
+        }
     }
 
     fn publish(&self, running: &Running) {
