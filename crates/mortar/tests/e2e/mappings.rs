@@ -6,15 +6,15 @@ use crate::cluster;
 use crate::script::Script;
 use crate::steps::{PATIENCE, started};
 
-/// The pages of the small file are dropped, and the promise for those of the large one is renewed.
+/// The pages of the small files are dropped, and the promise for those of the large one is renewed.
 const PROGRAM: &str = "
 import mmap, os, time
 files = []
-for size in 4096, 8 << 20:
+for size, flags in (4096, 0), (8192, os.O_DIRECT), (8 << 20, 0):
     writer = os.open(f'/mnt/writer/{size}', os.O_RDWR | os.O_CREAT)
     os.write(writer, bytes(size))
     os.fsync(writer)
-    files.append((writer, mmap.mmap(os.open(f'/mnt/mapper/{size}', os.O_RDWR), 0)))
+    files.append((writer, mmap.mmap(os.open(f'/mnt/mapper/{size}', os.O_RDWR | flags), 0)))
 # Longer than a brick remembers who has read a file.
 for _ in range(25):
     assert all(mapping[0] == 0 for _, mapping in files)
@@ -25,7 +25,7 @@ for writer, mapping in files:
     mapping[3:4] = b'!'
     mapping.flush()
 found = [os.pread(writer, 4, 0) for writer, _ in files]
-assert found == [b'new!'] * 2, found
+assert found == [b'new!'] * 3, found
 ";
 
 #[test]

@@ -79,8 +79,9 @@ impl Bridge {
             Operation::Create { flags, open_flags, mode, umask, name } => {
                 opening::create(names()?, &self.config, name, (flags, open_flags), (mode, umask)).await
             }
-            Operation::Read { fh, offset, size, flags, .. } => {
-                if flags & O_DIRECT == 0 {
+            Operation::Read { fh, offset, size, flags, lock_owner } => {
+                // A mapping has pages in spite of O_DIRECT. Only a direct read names its owner.
+                if flags & O_DIRECT == 0 || lock_owner.is_none() {
                     known.nodes.cached(node);
                 }
                 files::read(call, &known.nodes, &*known.file(fh)?, offset, size).await
