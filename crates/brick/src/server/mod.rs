@@ -9,6 +9,7 @@
 //! connection_name  the parts of the name that a client gives its connection
 //! fds              a connection's fd numbers
 //! gids             the groups of a user, where the brick looks them up
+//! handovers        the files that a mover has just handed over
 //! limits           holds a client to its rights
 //! outdated         accuses the copies that a client has not heard of
 //! subdir           mounts of one directory of the volume
@@ -24,6 +25,7 @@ mod counters;
 mod fds;
 mod file_usage;
 mod gids;
+mod handovers;
 mod handshake;
 mod lead;
 mod limits;
@@ -103,6 +105,7 @@ pub struct Brick {
     stack: Stack,
     options: RwLock<Arc<ServerOptions>>,
     sessions: Mutex<HashMap<ClientId, Arc<ClientSession>>>,
+    handovers: handovers::Handovers,
     gids: Gids,
     /// Limits the memory that replies to large reads take.
     room: Room,
@@ -133,6 +136,7 @@ impl Brick {
             stack,
             options: RwLock::new(Arc::new(options)),
             sessions: Mutex::new(HashMap::new()),
+            handovers: handovers::Handovers::default(),
             gids: Gids::default(),
             room: Room::default(),
             began: Instant::now(),

@@ -25,7 +25,8 @@ while not os.path.exists(f'/run/unlock-{name}'):
     time.sleep(0.1)
 ";
 
-/// `FILE`: opens a file, writes to it while `/run/write` exists, and locks it when `/run/go` does.
+/// `FILE TARGET`: opens a file, and writes to it while `/run/write` exists. Locks it when `/run/go` exists, or as soon as a
+/// move has made `TARGET` the file: the source then still looks as if it were being copied.
 const LATE: &str = "
 import fcntl, os, sys, time
 fd = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT | os.O_SYNC)
@@ -34,7 +35,9 @@ os.mkdir('/run/opened')
 while not os.path.exists('/run/go'):
     if os.path.exists('/run/write'):
         os.write(fd, b'x')
-    time.sleep(0.1)
+    if os.path.exists(sys.argv[2]) and os.stat(sys.argv[2]).st_mode & 0o1600 == 0o600:
+        break
+    time.sleep(0.001)
 fcntl.flock(fd, fcntl.LOCK_EX)
 os.mkdir('/run/locked')
 time.sleep(600)
@@ -114,7 +117,8 @@ fn locks_outlive_a_change_of_glusterfs_s_graph() {
 /// Has GlusterFS's client open and write a file, and lock it after `meanwhile`. Mortar's mount must not get it after `then`.
 fn locks_late(lab: &Lab, meanwhile: impl FnOnce() -> Result<()>, then: impl FnOnce() -> Result<()>) -> Result<()> {
     let kolab = lab.host("kolab");
-    let _holder = Script::start(lab, "kolab", "late", LATE, &format!("{SPOOL}/f"))?;
+    let target = cluster::seen_from_outside(lab, "gfs1", "/srv/gfs/c/f");
+    let _holder = Script::start(lab, "kolab", "late", LATE, &format!("{SPOOL}/f {}", target.display()))?;
     soon(kolab, "test -e /run/opened")?;
     meanwhile()?;
     soon(kolab, "touch /run/go; test -e /run/locked")?;

@@ -6,14 +6,17 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use mortar_logic::distribute::linkto;
+use mortar_logic::distribute::linkto::{self, Phase};
 use mortar_types::fop::{AckReply, DictReply, Fgetxattr, Flock, Fstat, Lk, LockCmd, LockType};
 use mortar_types::{ClientId, Context, Dict, Errno, Fd, Fops, Outcome, Reply, Value, keys};
 use mortar_wire::dict_v3;
 
 use super::ClientSession;
 use crate::server::connection_name;
+
+const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// What has become of the graph that a connection belongs to.
 #[derive(Default)]
@@ -93,12 +96,18 @@ impl ClientSession {
         Err(errno.into())
     }
 
-    /// Whether the open file has become a link file.
+    /// Whether the open file has become a link file. Waits for the end of its handover.
     async fn has_moved(&self, &Lk { gfid, fd, .. }: &Lk) -> bool {
         let (layer, root): (&dyn Fops, _) =
             (&*self.brick.stack.locks, Context { client: self.id(), ..Context::default() });
-        let found = layer.fop(&root, Fstat { gfid, fd, xdata: None }).await;
+        let phase = loop {
+            let Ok(found) = layer.fop(&root, Fstat { gfid, fd, xdata: None }).await else { return false };
+            match linkto::phase(&found.stat) {
+                Phase::Copying if self.brick.handovers.may_be_under_way(gfid) => tokio::time::sleep(LOOK_EVERY).await,
+                phase => break phase,
+            }
+        };
         let target = Fgetxattr { gfid, fd, name: Some(keys::XATTR_DHT_LINKTO.into()), xdata: None };
-        found.is_ok_and(|found| linkto::may_be_link(&found.stat)) && layer.fop(&root, target).await.is_ok()
+        phase == Phase::Moved && layer.fop(&root, target).await.is_ok()
     }
 }

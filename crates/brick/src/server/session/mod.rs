@@ -35,6 +35,7 @@ use super::Brick;
 use super::connection_name;
 use super::fds::{ClientFds, StoreFd};
 use super::file_usage::Use;
+use super::handovers::Handovers;
 use super::handshake::{AdmittedClient, setvolume};
 use super::outdated;
 use super::sequence::perform_all;
@@ -411,15 +412,7 @@ impl ClientSession {
             }
             _ => None,
         };
-        if bound.is_glusterfs && request.kind() == FopKind::Lookup {
-            self.supersede_earlier_graphs();
-        }
-        let top = &*self.brick.stack.top;
-        let mut outcome = match (request, self.unknown_copies()) {
-            (Request::Lk(lk), _) if bound.is_glusterfs => Box::pin(self.lock_for_glusterfs(ctx, lk)).await,
-            (request, Some(unknown)) => Box::pin(outdated::perform(top, &unknown, ctx, request)).await,
-            (request, None) => top.call(ctx, request).await,
-        };
+        let mut outcome = self.pass_down(bound, ctx, request).await;
         match &mut outcome {
             Ok(reply) => {
                 if let (Some(taken), Reply::ReadReply(read)) = (taken, &mut *reply) {
@@ -437,6 +430,24 @@ impl ClientSession {
             Err(failure) if anonymous && failure.errno == Errno::ESTALE => failure.errno = Errno::ENOENT,
             Err(failure) if must_be_new && failure.errno == Errno::EEXIST => failure.errno = Errno::EROFS,
             Err(_) => {}
+        }
+        outcome
+    }
+
+    /// Passes a request to the layers, and makes up for what its client does not know.
+    async fn pass_down(&self, bound: &AdmittedClient, ctx: &Context, request: Request) -> Outcome<Reply> {
+        if bound.is_glusterfs && request.kind() == FopKind::Lookup {
+            self.supersede_earlier_graphs();
+        }
+        let top = &*self.brick.stack.top;
+        let handover = Handovers::begun_by(&request);
+        let outcome = match (request, self.unknown_copies()) {
+            (Request::Lk(lk), _) if bound.is_glusterfs => Box::pin(self.lock_for_glusterfs(ctx, lk)).await,
+            (request, Some(unknown)) => Box::pin(outdated::perform(top, &unknown, ctx, request)).await,
+            (request, None) => top.call(ctx, request).await,
+        };
+        if let (Some(gfid), Ok(_)) = (handover, &outcome) {
+            self.brick.handovers.note(gfid);
         }
         outcome
     }
