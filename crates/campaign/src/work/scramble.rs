@@ -32,9 +32,9 @@ const FOLDERS: [&str; 2] = ["left", "right"];
 const REFUSALS: [Errno; 8] =
     [Errno::NOENT, Errno::EXIST, Errno::NOTEMPTY, Errno::NOTDIR, Errno::ISDIR, Errno::INVAL, Errno::PERM, Errno::STALE];
 
-type Step = (&'static str, fn(&str, &str) -> io::Result<()>);
+type Attempt = (&'static str, fn(&str, &str) -> io::Result<()>);
 
-const STEPS: [Step; 10] = [
+const ATTEMPTS: [Attempt; 10] = [
     ("create", create),
     ("create", create),
     ("rename", |from, to| fs::rename(from, to)),
@@ -58,7 +58,7 @@ fn path(chance: &mut StdRng) -> String {
 
 fn run(worker: &Worker) {
     worker.repeat(0, 0.03, |_, chance| {
-        let ((name, step), one, other) = (STEPS[chance.random_range(0..STEPS.len())], path(chance), path(chance));
+        let ((name, step), one, other) = (ATTEMPTS[chance.random_range(0..ATTEMPTS.len())], path(chance), path(chance));
         let is_refusal = |error: &io::Error| Errno::from_io_error(error).is_some_and(|errno| REFUSALS.contains(&errno));
         worker.ledger.record(Call::Attempt(format!("{name} {one} {other}")), || match step(&one, &other) {
             Ok(()) => Ok(Answer::Done),
