@@ -25,7 +25,7 @@ use crate::options::ServerOptions;
 const RESOLVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The longest value accepted in SETVOLUME. Some values are stored for as long as the client is connected.
-const VALUE_BYTES_MAX: usize = 4096;
+pub(super) const VALUE_BYTES_MAX: usize = 4096;
 
 /// A client that has been admitted.
 #[derive(Clone, Debug)]

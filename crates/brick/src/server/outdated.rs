@@ -3,9 +3,11 @@
 use mortar_logic::replicate::roster::{Roster, UnknownCopies};
 use mortar_types::{Context, Dict, Errno, Fops, Outcome, Reply, Request, keys};
 
+use super::handshake::VALUE_BYTES_MAX;
+
 /// The roster that a client tells in SETVOLUME or in an IPC.
 pub(super) fn told_roster(dict: &Dict) -> Option<Roster> {
-    dict.get_str(keys::ROSTER)?.parse().ok()
+    dict.get_str(keys::ROSTER).filter(|text| text.len() <= VALUE_BYTES_MAX)?.parse().ok()
 }
 
 /// Performs the request, and accuses the copies that miss it. A heal could take back a mark that came before the change.
