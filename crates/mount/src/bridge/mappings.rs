@@ -24,7 +24,7 @@ impl Bridge {
         let period = self.config.attribute_timeout.max(PROMISED_FOR) / 5 * 2;
         let mut renewed = HashMap::<NodeId, Instant>::new();
         loop {
-            tokio::time::sleep(period).await;
+            let next_period = tokio::time::sleep(period);
             let files = self.inodes.handles.one_of_each_file();
             let renewals = futures::stream::iter(files).map(|file| {
                 let last = renewed.get(&file.node).copied();
@@ -32,6 +32,7 @@ impl Bridge {
             });
             let renewals: Vec<_> = renewals.buffer_unordered(FILES_AT_A_TIME).collect().await;
             renewed = renewals.into_iter().flatten().collect();
+            next_period.await;
         }
     }
 
