@@ -202,10 +202,14 @@ impl Locks {
         Ok(PosixWait(&self.applications, request))
     }
 
+    pub(crate) fn is_in_handover(&self, gfid: Gfid) -> bool {
+        self.shard(gfid).lock().table.inodelk_count(gfid, Some(keys::HANDOVER_DOMAIN.as_bytes())) > 0
+    }
+
     /// Answers [`keys::LOCK_AT_REST`]. No later handover can begin while the caller has its lock.
     async fn is_at_rest(&self, ctx: &Context, request: &Posixlk) -> bool {
         let Posixlk { gfid, fd, .. } = *request;
-        while self.shard(gfid).lock().table.inodelk_count(gfid, Some(keys::HANDOVER_DOMAIN.as_bytes())) > 0 {
+        while self.is_in_handover(gfid) {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         let root = Context { client: ctx.client, ..Context::internal(Pid(0)) };

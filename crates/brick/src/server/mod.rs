@@ -9,8 +9,8 @@
 //! connection_name  the parts of the name that a client gives its connection
 //! fds              a connection's fd numbers
 //! gids             the groups of a user, where the brick looks them up
-//! handovers        the files that a mover has just handed over
 //! limits           holds a client to its rights
+//! moves            the files that a mover has not yet handed over
 //! outdated         accuses the copies that a client has not heard of
 //! subdir           mounts of one directory of the volume
 //! sequence, lead   requests that carry other requests; changes that this brick makes on all copies
@@ -25,10 +25,10 @@ mod counters;
 mod fds;
 mod file_usage;
 mod gids;
-mod handovers;
 mod handshake;
 mod lead;
 mod limits;
+mod moves;
 mod outdated;
 mod refusals;
 mod sequence;
@@ -105,7 +105,7 @@ pub struct Brick {
     stack: Stack,
     options: RwLock<Arc<ServerOptions>>,
     sessions: Mutex<HashMap<ClientId, Arc<ClientSession>>>,
-    handovers: handovers::Handovers,
+    moves: moves::Moves,
     gids: Gids,
     /// Limits the memory that replies to large reads take.
     room: Room,
@@ -136,7 +136,7 @@ impl Brick {
             stack,
             options: RwLock::new(Arc::new(options)),
             sessions: Mutex::new(HashMap::new()),
-            handovers: handovers::Handovers::default(),
+            moves: moves::Moves::default(),
             gids: Gids::default(),
             room: Room::default(),
             began: Instant::now(),

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mortar_types::fop::{Flock, Inodelk, Lk, LockCmd, LockType, Open, Unlink};
+use mortar_logic::distribute::linkto;
+use mortar_types::fop::{Flock, Inodelk, Lk, LockCmd, LockType, Open, Setattr, Setxattr, Unlink, setattr_valid};
 use mortar_types::open_flags::O_RDWR;
-use mortar_types::{Errno, Gfid, LkOwner, Upcall, Value, keys};
+use mortar_types::{Context, Dict, Errno, Gfid, Iatt, LkOwner, Pid, Upcall, Value, keys};
 
 use crate::brick::{Directory, Local};
 use crate::client::{Client, name_of, params};
@@ -104,4 +105,49 @@ async fn an_unlink_waits_for_the_other_clients_inodelk() {
     });
     removed.unwrap();
     assert_eq!(one.lookup(Gfid::ROOT, "a").await, Err(Errno::ENOENT));
+}
+
+#[tokio::test]
+async fn glusterfs_locks_the_source_of_a_move_only_before_its_handover() {
+    let Some(directory) = Directory::new("handover") else { return };
+    let local = Local::start(&directory.volfile(&[]));
+    let (mover, moving) = (Client::mount(local.address, &directory).await, Context::internal(Pid::REBALANCE));
+    let theirs =
+        Client::mount_with(local.address, &params(&directory).with("client-version", Value::str("10.3"))).await;
+    // The mover takes these steps, and then stops.
+    let lock_after = async |steps: &str| {
+        let file = theirs.create(Gfid::ROOT, steps).await.unwrap();
+        let (gfid, fd) = (file.stat.gfid, file.fd);
+        let handover = |kind| Inodelk { domain: keys::HANDOVER_DOMAIN.into(), ..inodelk(gfid, LockCmd::Set, kind) };
+        let chmod =
+            |mode| Setattr { gfid, stat: Iatt { mode, ..Iatt::default() }, valid: setattr_valid::MODE, xdata: None };
+        let dict = Some(Dict::new().with(keys::XATTR_DHT_LINKTO, linkto::value("target")));
+        let point = Setxattr { gfid, flags: 0, dict, xdata: None };
+        for step in steps.split(' ') {
+            let done = match step {
+                "point" => mover.fop_as(&moving, point.clone()).await.map(drop),
+                "unseen" => mover.fop(point.clone()).await.map(drop),
+                "mark" => mover.fop_as(&moving, chmod(0o644 | linkto::COPYING_MARKS)).await.map(drop),
+                "leave" => mover.fop_as(&moving, chmod(linkto::MODE)).await.map(drop),
+                "lock" => mover.fop_as(&moving, handover(LockType::Write)).await.map(drop),
+                "unlock" => mover.fop_as(&moving, handover(LockType::Unlock)).await.map(drop),
+                _ => unreachable!(),
+            };
+            assert_eq!(done, Ok(()), "{step} of {steps}");
+        }
+        let flock = Flock { owner: LkOwner::from_u64(1), ..handover(LockType::Write).flock };
+        theirs.fop(Lk { gfid, fd, cmd: LockCmd::Set, kind: LockType::Write, flock, xdata: None }).await.map(drop)
+    };
+    let cases = [
+        ("mark", Ok(())),
+        ("point mark", Ok(())),
+        ("point mark lock unlock", Err(Errno::ENOLCK)),
+        ("point mark lock unlock point", Ok(())),
+        ("point mark lock unlock leave", Err(Errno::EREMOTE)),
+        ("lock point mark unlock", Err(Errno::ENOLCK)),
+        ("unseen mark", Err(Errno::ENOLCK)),
+    ];
+    for (steps, wanted) in cases {
+        assert_eq!(lock_after(steps).await, wanted, "{steps}");
+    }
 }

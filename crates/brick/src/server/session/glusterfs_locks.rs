@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mortar_logic::distribute::linkto::{self, Phase};
 use mortar_types::fop::{AckReply, DictReply, Fgetxattr, Flock, Fstat, Lk, LockCmd, LockType};
@@ -17,6 +17,8 @@ use super::ClientSession;
 use crate::server::connection_name;
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// A mover that takes longer has stopped.
+const HANDOVER_ENDS_WITHIN: Duration = Duration::from_secs(5);
 
 /// What has become of the graph that a connection belongs to.
 #[derive(Default)]
@@ -82,9 +84,8 @@ impl ClientSession {
         lk.xdata.get_or_insert_default().set(keys::LOCK_AT_REST, Value::Int(1));
         let mut reply = top.call(ctx, lk.clone().into()).await?;
         let is_at_rest = reply.xdata_mut().take().is_some_and(|xdata| xdata.contains(keys::LOCK_AT_REST));
-        let errno = if !is_at_rest && self.has_moved(&lk).await {
-            // The client follows the file, and asks again there.
-            Errno::EREMOTE
+        let errno = if !is_at_rest && let Err(errno) = self.check_place(&lk).await {
+            errno
         } else if lk.cmd == LockCmd::SetWait && self.graph.is_superseded.load(Ordering::Acquire) {
             // The lock would end with this connection. FUSE would turn EINTR into an errno that only the kernel knows.
             Errno::ENOLCK
@@ -96,18 +97,23 @@ impl ClientSession {
         Err(errno.into())
     }
 
-    /// Whether the open file has become a link file. Waits for the end of its handover.
-    async fn has_moved(&self, &Lk { gfid, fd, .. }: &Lk) -> bool {
+    /// Fails if the open file has moved away, or may have. Waits for the end of its handover.
+    async fn check_place(&self, &Lk { gfid, fd, .. }: &Lk) -> Result<(), Errno> {
         let (layer, root): (&dyn Fops, _) =
             (&*self.brick.stack.locks, Context { client: self.id(), ..Context::default() });
-        let phase = loop {
-            let Ok(found) = layer.fop(&root, Fstat { gfid, fd, xdata: None }).await else { return false };
-            match linkto::phase(&found.stat) {
-                Phase::Copying if self.brick.handovers.may_be_under_way(gfid) => tokio::time::sleep(LOOK_EVERY).await,
-                phase => break phase,
-            }
-        };
         let target = Fgetxattr { gfid, fd, name: Some(keys::XATTR_DHT_LINKTO.into()), xdata: None };
-        phase == Phase::Moved && layer.fop(&root, target).await.is_ok()
+        let began = Instant::now();
+        while layer.fop(&root, target.clone()).await.is_ok() {
+            let Ok(found) = layer.fop(&root, Fstat { gfid, fd, xdata: None }).await else { break };
+            match linkto::phase(&found.stat) {
+                Phase::Resting => break,
+                Phase::Copying if self.brick.moves.is_before_handover(gfid) => break,
+                Phase::Copying if began.elapsed() < HANDOVER_ENDS_WITHIN => tokio::time::sleep(LOOK_EVERY).await,
+                Phase::Copying => return Err(Errno::ENOLCK),
+                // The client follows the file, and asks again there.
+                Phase::Moved => return Err(Errno::EREMOTE),
+            }
+        }
+        Ok(())
     }
 }
