@@ -25,10 +25,12 @@ impl Bridge {
         let mut renewed = HashMap::<NodeId, Instant>::new();
         loop {
             let next_period = tokio::time::sleep(period);
+            // One deadline for all, so that files on a stalled brick do not hold up the others.
+            let deadline = Instant::now() + period / 2;
             let files = self.inodes.handles.one_of_each_file();
             let renewals = futures::stream::iter(files).map(|file| {
                 let last = renewed.get(&file.node).copied();
-                async move { Some((file.node, self.renew_or_drop(&file, period, last).await?)) }
+                async move { Some((file.node, self.renew_or_drop(&file, period, deadline, last).await?)) }
             });
             let renewals: Vec<_> = renewals.buffer_unordered(FILES_AT_A_TIME).collect().await;
             renewed = renewals.into_iter().flatten().collect();
@@ -37,13 +39,20 @@ impl Bridge {
     }
 
     /// Returns when the promise was renewed, if it was. `last`: the same for the period before.
-    async fn renew_or_drop(&self, file: &FileHandle, period: Duration, last: Option<Instant>) -> Option<Instant> {
+    async fn renew_or_drop(
+        &self,
+        file: &FileHandle,
+        period: Duration,
+        deadline: Instant,
+        last: Option<Instant>,
+    ) -> Option<Instant> {
         let nodes = &self.inodes.nodes;
         let age = nodes.age_of_pages(file.node).filter(|age| *age >= period)?;
         let bytes = nodes.with_size(file.node, |size| size.bytes()).unwrap_or(0);
-        if age.as_secs() / period.as_secs() <= bytes / BYTES_PER_RENEWAL {
-            let (ctx, asked) = (Context::default(), Instant::now());
-            let stat = tokio::time::timeout(period / 2, self.volume.asked_by(&ctx).fstat(file.gfid, file.fd)).await;
+        let (ctx, asked) = (Context::default(), Instant::now());
+        if asked < deadline && age.as_secs() / period.as_secs() <= bytes / BYTES_PER_RENEWAL {
+            let stat =
+                tokio::time::timeout(deadline - asked, self.volume.asked_by(&ctx).fstat(file.gfid, file.fd)).await;
             let is_unbroken = last.is_some_and(|last| last.elapsed() < self.inodes.trust.now().promised);
             match stat {
                 Ok(Ok(stat)) if is_unbroken || nodes.has_told_times(file.node, &stat) => return Some(asked),
@@ -52,7 +61,7 @@ impl Bridge {
                 _ => {}
             }
         }
-        self.pages.drop_all(nodes, file.node).await;
+        self.pages.drop_all_later(nodes, file.node);
         None
     }
 }

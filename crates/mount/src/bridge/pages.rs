@@ -27,12 +27,14 @@ pub(super) struct Pages {
     threads: Arc<Semaphore>,
     /// As `threads`, for those that wait for a directory. They have no time limit, so pages must not wait for them.
     name_threads: Arc<Semaphore>,
+    /// The same for the pages of idle files.
+    idle_threads: Arc<Semaphore>,
 }
 
 impl Default for Pages {
     fn default() -> Self {
-        let [threads, name_threads] = [THREADS_MAX; 2].map(Semaphore::new).map(Arc::new);
-        Self { kernel: OnceLock::new(), threads, name_threads }
+        let [threads, name_threads, idle_threads] = [THREADS_MAX; 3].map(Semaphore::new).map(Arc::new);
+        Self { kernel: OnceLock::new(), threads, name_threads, idle_threads }
     }
 }
 
@@ -103,13 +105,6 @@ impl Pages {
         }
     }
 
-    /// Drops all pages of a file.
-    pub(super) async fn drop_all(&self, nodes: &NodeTable, node: NodeId) {
-        if nodes.drops_pages(node) {
-            self.drop_pages(node, 0..u64::MAX, PAGES_TIMEOUT).await;
-        }
-    }
-
     /// Drops the cached pages from `offset` on after an append. Its data is at `offset` or, if other writers append as
     /// well, later in the file.
     pub(super) async fn drop_appended(&self, nodes: &NodeTable, node: NodeId, offset: u64) {
@@ -125,15 +120,29 @@ impl Pages {
 
     /// Drops a name when the kernel has unlocked its directory, without waiting. `forgetting` lives until then.
     pub(super) fn drop_name_later(&self, place: NameInDirectory, forgetting: Arc<Forgetting>) {
+        self.order_later(&self.name_threads, move |kernel| {
+            let _forgetting = forgetting;
+            kernel.invalidate_entry(place.parent.0, &place.name)
+        });
+    }
+
+    /// Drops all pages of a file, without waiting.
+    pub(super) fn drop_all_later(&self, nodes: &NodeTable, node: NodeId) {
+        if let Some(dropping) = nodes.drops_pages_later(node) {
+            self.order_later(&self.idle_threads, move |kernel| {
+                let _dropping = dropping;
+                kernel.invalidate_inode(node.0, 0, 0)
+            });
+        }
+    }
+
+    fn order_later(&self, threads: &Arc<Semaphore>, order: impl FnOnce(&Device) -> Result<(), Errno> + Send + 'static) {
         let Some(kernel) = self.kernel.get().map(Arc::clone) else { return };
-        let threads = Arc::clone(&self.name_threads);
+        let threads = Arc::clone(threads);
         tokio::spawn(async move {
             let thread = threads.acquire_owned().await;
-            tokio::task::spawn_blocking(move || {
-                // ENOENT: the name is not cached.
-                let _ = kernel.invalidate_entry(place.parent.0, &place.name);
-                drop((forgetting, thread));
-            });
+            // The kernel refuses only what it has not cached.
+            tokio::task::spawn_blocking(move || (order(&kernel), thread));
         });
     }
 

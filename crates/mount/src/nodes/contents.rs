@@ -3,6 +3,7 @@
 //! The last page of a file is filled with zeros after the end. So the kernel must drop its pages before it gets another
 //! size.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mortar_types::{Iatt, PROMISED_FOR, Timespec};
@@ -120,6 +121,16 @@ impl NodeTable {
     /// Records that the node's pages are about to be dropped, and returns whether the kernel may have any. Dropping
     /// them waits for pages that are being read.
     pub(crate) fn drops_pages(&self, id: NodeId) -> bool {
-        self.table.lock().node(id).is_some_and(|node| node.cached.take().is_some())
+        self.table.lock().node(id).is_some_and(|node| node.cached.take().is_some() || node.is_dropping())
+    }
+
+    /// As [`Self::drops_pages`], but the pages count as cached while the result lives. `None` if such a drop is under way.
+    pub(crate) fn drops_pages_later(&self, id: NodeId) -> Option<Arc<()>> {
+        let mut table = self.table.lock();
+        let node = table.node(id).filter(|node| !node.is_dropping())?;
+        node.cached.take()?;
+        let dropping = Arc::new(());
+        node.dropping = Arc::downgrade(&dropping);
+        Some(dropping)
     }
 }

@@ -15,6 +15,7 @@ mod surplus;
 mod tests;
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Weak;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -86,11 +87,17 @@ struct Node {
     cached: Option<Instant>,
     /// Whether the kernel has ever read pages of the node.
     was_read: bool,
+    /// Lives while the kernel's pages wait to be dropped.
+    dropping: Weak<()>,
     /// For a regular file: the times that the kernel got last.
     times: ToldTimes,
 }
 
 impl Node {
+    fn is_dropping(&self) -> bool {
+        self.dropping.strong_count() > 0
+    }
+
     fn new(gfid: Gfid, mode: u32) -> Self {
         Self {
             gfid,
@@ -106,6 +113,7 @@ impl Node {
             open: Vec::new(),
             cached: None,
             was_read: false,
+            dropping: Weak::new(),
             times: ToldTimes::default(),
         }
     }
