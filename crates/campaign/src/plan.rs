@@ -174,8 +174,10 @@ impl<'a> Schedule<'a> {
 
     /// All pairs in one order of their events, and then in the other.
     fn shuffle(&mut self) {
+        let Settings { older, among, .. } = self.settings;
+        let is_chosen = |event: &&Event| among.is_empty() || among.iter().any(|name| name == event.name);
         let events: Vec<&Event> =
-            EVENTS.iter().filter(|event| self.settings.older.is_some() || !event.has(Mark::NeedsOlder)).collect();
+            EVENTS.iter().filter(is_chosen).filter(|event| older.is_some() || !event.has(Mark::NeedsOlder)).collect();
         let mut pairs = Vec::new();
         for (at, &one) in events.iter().enumerate() {
             for &other in &events[at..] {
@@ -272,6 +274,14 @@ mod tests {
                 assert_eq!(met.contains(&[one.name, other.name].into()), can_meet, "{} and {}", one.name, other.name);
             }
         }
+    }
+
+    #[test]
+    fn chosen_events_meet_only_each_other() {
+        let settings = settings("--among heal,grow --layout witness");
+        let met: BTreeSet<_> =
+            Schedule::new(&settings).take(20).map(|plan| plan.blows.map(|it| it.event.name)).collect();
+        assert_eq!(met, [["grow", "grow"], ["grow", "heal"], ["heal", "grow"], ["heal", "heal"]].into());
     }
 
     #[test]

@@ -56,6 +56,9 @@ pub struct Settings {
     /// Only this pair; with one event, only the pairs that have it
     #[arg(long, value_name = "FIRST[,SECOND]", value_delimiter = ',', value_parser = event_names())]
     pub(crate) pair: Vec<String>,
+    /// Only pairs of these events, named as for --pair
+    #[arg(long, value_name = "EVENTS", value_delimiter = ',', value_parser = event_names(), hide_possible_values = true)]
+    pub(crate) among: Vec<String>,
     /// When the second event strikes
     #[arg(long)]
     pub(crate) timing: Option<Timing>,
