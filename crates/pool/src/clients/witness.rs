@@ -33,7 +33,15 @@ pub(crate) async fn answer(node: &Node, words: &str, trust: Trust, from: &Peer) 
         return Ok(fence::fenced(&view.state, volume).map(|brick| format!("{brick}\n")).collect::<String>() + "\n");
     };
     match node.agree(command).await {
-        Ok(_) => Ok("agreed\n".to_owned()),
+        Ok(_) => {
+            let by = if let Peer::Tcp { remote, .. } = from {
+                remote.ip().to_canonical().to_string()
+            } else {
+                from.to_string()
+            };
+            tracing::info!(request = words, by, "agreed as a witness");
+            Ok("agreed\n".to_owned())
+        }
         Err(error) => {
             tracing::info!(%error, "refused as a witness");
             Err(match error.kind {
