@@ -44,6 +44,8 @@ pub(crate) struct Inode {
     pub(crate) names_count: AtomicUsize,
     /// When a page of the directory was last listed.
     pub(crate) listed: Mutex<Option<Instant>>,
+    /// Since when lookups find different attributes on copies that no mark accuses.
+    pub(crate) unequal: Mutex<Option<Instant>>,
     /// When the lead last created a name in this directory for this client.
     pub(crate) led: Mutex<Option<Instant>>,
     /// Whether POSIX locks were taken through this layer, so that the bricks must be told when the file is closed.
@@ -81,6 +83,7 @@ impl Inode {
             names: Gate::new(),
             names_count: AtomicUsize::new(0),
             listed: Mutex::new(None),
+            unequal: Mutex::new(None),
             led: Mutex::new(None),
             posix_locked: AtomicBool::new(false),
             choice: Mutex::new(None),

@@ -17,6 +17,9 @@ const PATIENCE: Duration = Duration::from_millis(1);
 /// The most attempts to make a name whose directory seems gone, or whose subvolume is full.
 const NEW_NAME_ATTEMPTS_MAX: u32 = 3;
 
+/// The most attempts while copies differ in their layout: 11 s, which is time for a heal.
+const LAYOUT_ATTEMPTS_MAX: u32 = 150;
+
 /// Counts the attempts of an operation that can lose races with other clients.
 #[derive(Default)]
 pub(crate) struct Attempts(u32);
@@ -24,8 +27,12 @@ pub(crate) struct Attempts(u32);
 impl Attempts {
     /// The number of the attempt that begins now, from 0; `None` when it is time to give up.
     pub(crate) async fn next(&mut self) -> Option<u32> {
+        self.next_of(ATTEMPTS_MAX).await
+    }
+
+    async fn next_of(&mut self, most: u32) -> Option<u32> {
         let attempt = self.0;
-        if attempt == ATTEMPTS_MAX {
+        if attempt >= most {
             return None;
         }
         self.0 += 1;
@@ -38,10 +45,8 @@ impl Attempts {
     /// As [`Self::next`], for a new name after the failure `last`. Only a changing layout is waited for: its copies
     /// refuse every name until the slowest one has it.
     pub(crate) async fn next_for_name(&mut self, last: &Failure) -> Option<usize> {
-        if self.0 >= NEW_NAME_ATTEMPTS_MAX && !has_other_layout(last) {
-            return None;
-        }
-        self.next().await.map(|attempt| attempt as usize)
+        let most = if has_other_layout(last) { LAYOUT_ATTEMPTS_MAX } else { NEW_NAME_ATTEMPTS_MAX };
+        self.next_of(most).await.map(|attempt| attempt as usize)
     }
 }
 

@@ -50,4 +50,5 @@ mod subdir;
 mod switch;
 mod their_locks;
 mod tombstones;
+mod unmarked;
 mod witness;

@@ -18,10 +18,10 @@ use mortar_types::{
 
 use tokio::time::Instant;
 
-use super::Reader;
 use super::copies::{BELIEVED_FOR, Copies, NameInParent};
 use super::hints::{Hint, Hints};
 use super::known_names::KnownNames;
+use super::{Reader, unmarked};
 use crate::changelogs::strip_counters;
 use crate::inode::{Inode, LastLookup};
 use crate::scheme::{KeptLocks, NameLock};
@@ -307,6 +307,9 @@ impl Lookups {
         }
         good = linkto::most_advanced(good, |id| Some(replies[id].as_ref()?.as_ref().ok()?.stat.mode));
         let inode = self.copies.inodes.get(gfid);
+        if unmarked::stay_unequal(&inode, replies, good) {
+            self.copies.healer.suspect(gfid, Gfid::NULL, &Bytes::new());
+        }
         let told = inode.told_size.get();
         let long = replies.select(|_, reply| matches!(reply, Some(Ok(reply)) if reply.stat.size >= told));
         if !good.and(long).and(known.readable.latest).is_empty() {

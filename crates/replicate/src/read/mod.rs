@@ -13,6 +13,7 @@ pub(crate) mod lookup;
 pub(crate) mod pending;
 pub(crate) mod split_brain;
 pub(crate) mod told_size;
+mod unmarked;
 
 use std::sync::{Arc, OnceLock};
 
