@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use mortar_client as client;
 use mortar_client::getspec::{self, GetspecError, VolfileServer};
 use mortar_rpc::Endpoint;
@@ -13,6 +15,8 @@ use crate::{Options, Witness};
 
 /// How long to wait for a member. A running member answers immediately, unless the pool has just lost its leader.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a daemon is asked alone. It is far shorter than the life of a fence, which must be renewed all the time.
+const HEAD_START: Duration = Duration::from_millis(200);
 
 /// The pool that one replica set belongs to.
 #[derive(Clone, Debug)]
@@ -62,13 +66,17 @@ impl Pool {
         self.ask(&format!("/{step}/{brick}/{number}"), None).await.map(drop)
     }
 
-    /// Sends a request to the daemons in turn. `without`: the brick whose host is asked last. That host may have led
-    /// the pool, and an election may take longer than [`TIMEOUT`], so the other host is then asked twice.
+    /// Sends a request to the daemons until one has the pool's answer. `without`: the brick whose host is asked last.
     async fn ask(&self, words: &str, without: Option<usize>) -> Result<String, Errno> {
         let (last, first): (Vec<_>, Vec<_>) = self.bricks.iter().enumerate().partition(|(at, _)| Some(*at) == without);
-        let again = first.iter().filter(|_| without.is_some());
-        let servers = first.iter().chain(again).chain(&last).map(|(_, (_, daemon))| daemon.clone()).collect();
-        let key = format!("witness/{}{words}", self.volume);
+        let mut daemons: Vec<_> = first.iter().chain(&last).map(|(_, (_, daemon))| daemon).collect();
+        daemons.dedup();
+        first_answer(daemons.into_iter().map(|daemon| self.ask_daemon(daemon, words)).collect()).await
+    }
+
+    async fn ask_daemon(&self, daemon: &Endpoint, words: &str) -> Result<String, Errno> {
+        // Twice, because an election may take longer than `TIMEOUT`.
+        let (servers, key) = (vec![daemon.clone(); 2], format!("witness/{}{words}", self.volume));
         let asked = getspec::GetspecOptions {
             timeout: TIMEOUT,
             tls: self.tls.clone(),
@@ -83,10 +91,58 @@ impl Pool {
     }
 }
 
+/// Begins the requests [`HEAD_START`] apart, and ends with the first that the pool has granted or refused. Other errors are
+/// those of one daemon.
+async fn first_answer<T>(requests: Vec<impl Future<Output = Result<T, Errno>>>) -> Result<T, Errno> {
+    let mut running = FuturesUnordered::new();
+    for (turn, request) in (0..).zip(requests) {
+        running.push(async move {
+            tokio::time::sleep(HEAD_START * turn).await;
+            request.await
+        });
+    }
+    let mut errno = Errno::ENOTCONN;
+    while let Some(answer) = running.next().await {
+        match answer {
+            Ok(_) | Err(Errno::EROFS) => return answer,
+            Err(Errno::ENOTCONN) => {}
+            Err(other) => errno = other,
+        }
+    }
+    Err(errno)
+}
+
 #[async_trait]
 impl Witness for Pool {
     async fn fence(&self, child: SubvolId) -> Result<(), Errno> {
         let (brick, _) = self.bricks.get(child.0).ok_or(Errno::EINVAL)?;
         self.ask(&format!("/fence/{brick}"), Some(child.0)).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_daemon_holds_up_no_answer_of_the_pool() {
+        let (silent, cut_off) = ((TIMEOUT, Err(Errno::ENOTCONN)), (Duration::ZERO, Err(Errno::ENOTCONN)));
+        let (agrees, refuses) = ((Duration::ZERO, Ok(())), (Duration::ZERO, Err(Errno::EROFS)));
+        for (daemons, wanted) in [
+            ([agrees, silent], agrees),
+            ([refuses, silent], refuses),
+            ([silent, agrees], (HEAD_START, Ok(()))),
+            ([cut_off, agrees], (HEAD_START, Ok(()))),
+            ([(TIMEOUT, Ok(())), cut_off], (TIMEOUT, Ok(()))),
+            ([silent, cut_off], silent),
+        ] {
+            let began = tokio::time::Instant::now();
+            let requests = daemons.map(async |(after, answer)| {
+                tokio::time::sleep(after).await;
+                answer
+            });
+            let answer = first_answer(requests.into()).await;
+            assert_eq!((began.elapsed(), answer), wanted, "{daemons:?}");
+        }
     }
 }

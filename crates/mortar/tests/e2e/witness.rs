@@ -52,6 +52,20 @@ fn a_write_goes_on_when_the_leader_of_the_pool_loses_power() {
 }
 
 #[test]
+fn writes_go_on_while_the_daemon_of_the_last_brick_stands_still() {
+    crate::steps::run("writes_go_on_while_the_daemon_of_the_last_brick_stands_still", || {
+        let lab = mounted()?;
+        let gfs1 = lab.host("gfs1");
+        gfs1.ok("kill -STOP $(cat /run/mortar/mortard.pid)")?;
+        ensure!(lab.host("gfs2").signal("/srv/gfs/brick", Signal::STOP) > 0, "gfs2 has no brick");
+        let write = format!("for mail in $(seq 20); do echo $mail | dd of={SPOOL}/$mail. conv=fsync || exit; done");
+        let written = lab.host("kolab").ok_within(LIMIT, &write);
+        gfs1.signal("", Signal::CONT);
+        written.map(drop)
+    });
+}
+
+#[test]
 fn a_removed_file_that_is_written_keeps_no_brick_fenced() {
     let wanted = [&needs::LAB[..], &[Need::Program("python3", "python3")]].concat();
     if needs::met("a_removed_file_that_is_written_keeps_no_brick_fenced", &wanted) {
