@@ -117,6 +117,7 @@ pub fn self_heal_daemon(volume: &Volume) -> Option<String> {
         option if option.starts_with('!') => {}
         option => graph.set_all(known.translator, option, value),
     });
+    fail_over_as_mounts(&mut graph, &values);
     graph.set_all(kind, "iam-self-heal-daemon", "yes");
     graph.push(Translator::new(volume.name.clone(), "debug/io-stats", clusters));
     io_stats_options(&mut graph, &values, "client");
@@ -134,7 +135,16 @@ pub fn rebalance(volume: &Volume) -> Option<String> {
     let values = Values::new(volume);
     io_stats(&mut graph, volume, &values);
     graph.set_plain_options(&values);
+    fail_over_as_mounts(&mut graph, &values);
     Some(graph.text())
+}
+
+/// Does [`mortar_client::Options::discount_ping_timeout_of_virt`] for healers, leads and movers. Their volfiles do not show
+/// that a volume is sharded, and they would keep their locks from the mounts while they wait for a silent brick.
+fn fail_over_as_mounts(graph: &mut Graph, values: &Values<'_>) {
+    if values.is_on("features.shard") && values.get("network.ping-timeout") == Some("20") {
+        graph.set_all("protocol/client", "ping-timeout", "42");
+    }
 }
 
 fn io_stats(graph: &mut Graph, volume: &Volume, values: &Values<'_>) {

@@ -272,6 +272,8 @@ fn set_options_go_to_their_translators() {
     assert!(text.contains("volume imap0-shard\n    type features/shard\n"));
     assert!(text.contains("    option log-level DEBUG\n"));
     assert!(!text.contains("hello"));
+    let of_healers = volgen::self_heal_daemon(&volume).expect("the volume has replicas");
+    assert!(!of_healers.contains("ping-timeout 20"), "the timeout of the group virt holds up no healer or lead");
 }
 
 #[test]
