@@ -36,7 +36,7 @@ pub trait Witness: Send + Sync {
     /// misses.
     async fn fence(&self, child: SubvolId) -> Result<(), Errno>;
 
-    /// Whether it refuses every fence, so that a refusal says nothing about the copies.
+    /// Whether it leaves the decision to others, so that a refusal says nothing about the copies.
     fn abstains(&self) -> bool {
         false
     }

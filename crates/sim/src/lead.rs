@@ -43,7 +43,7 @@ impl Lead {
             let links: Vec<_> =
                 all.iter().map(|brick| Link::new(LEADING, brick, &net, rng.fork(), &trace, options)).collect();
             let options = Options { contended_for_max: CONTENDED_FOR, ..replicas.options(&mut rng) };
-            let witness = witness.clone().or_else(|| mortar_volume::graph::lead::lead_witness(&options));
+            let witness = mortar_volume::graph::lead::lead_witness(&options, witness.clone());
             let set = Replicate::new(options, handles(&links));
             if let Some(witness) = witness.filter(|_| clients.plant != Some(crate::plant::Plant::LoneLead)) {
                 set.set_witness(witness);

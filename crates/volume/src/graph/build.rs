@@ -236,11 +236,8 @@ impl Builder<'_> {
             // Clients that lock for themselves, without the lead, are rare.
             options.contended_for_max = LEAD_CONTENDED_FOR;
         }
-        let witness = if options.witness {
-            Some(self.witness(section, &options)?)
-        } else {
-            super::lead::lead_witness(&options).filter(|_| self.plan.options.leads)
-        };
+        let pool = options.witness.then(|| self.witness(section, &options)).transpose()?;
+        let witness = if self.plan.options.leads { super::lead::lead_witness(&options, pool) } else { pool };
         let children: Vec<_> = below.iter().map(|child| Arc::clone(&child.fops)).collect();
         let shares_a_brick =
             |set: &&BrickSet| set.children.iter().any(|old| children.iter().any(|new| is_same(old, new)));
