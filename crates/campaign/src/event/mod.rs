@@ -19,7 +19,7 @@ pub(crate) use stage::{Declined, Stage};
 #[rustfmt::skip]
 pub(crate) static EVENTS: &[Event] = {
     use Harm::{AllServers, ClientLink, Disk, EachServer, Mount, Network, Nothing, Server};
-    use Mark::{AddsCopy, Moves, NeedsBackup, NeedsMover, NeedsOlder, NeedsReplicas, NeedsTwoSets};
+    use Mark::{Accuses, AddsCopy, Moves, NeedsBackup, NeedsMover, NeedsOlder, NeedsReplicas, NeedsTwoSets};
     &[
         row("kill-brick", Server, &[], crashes::brick, "A server's bricks are killed, and its daemon starts them again"),
         row("kill-daemon", Server, &[], crashes::daemon, "A server's daemon is killed"),
@@ -54,7 +54,7 @@ pub(crate) static EVENTS: &[Event] = {
         row("add-copy", EachServer, &[AddsCopy], bricks::add_copy, "Each replica set gets one more copy, and then loses an old one"),
         row("volume-set", Nothing, &[], options::of_mounts, "Options change, and with them the mounts' graphs"),
         row("throttle", Nothing, &[], options::of_jobs, "The pace of movers and healers changes"),
-        row("squash", Nothing, &[], options::squash, "All users are squashed for a while"),
+        row("squash", Nothing, &[Accuses], options::squash, "All users are squashed for a while"),
     ]
 };
 
@@ -121,6 +121,8 @@ pub(crate) enum Mark {
     /// The replica count is one higher for a while.
     AddsCopy,
     NeedsTwoSets,
+    /// It reaches the bricks one after the other, so a change may succeed on one copy and leave the other behind.
+    Accuses,
     /// The servers begin with the older program.
     NeedsOlder,
 }

@@ -10,6 +10,8 @@ const EVER: Seconds = Seconds::INFINITY;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Strike {
     pub(crate) harm: Harm,
+    /// See [`crate::event::Mark::Accuses`].
+    pub(crate) accuses: bool,
     pub(crate) aim: Aim,
     pub(crate) from: Seconds,
     pub(crate) to: Seconds,
@@ -59,10 +61,16 @@ impl Terms {
         {
             terms.excuse(Party::All, second.from);
         }
+        if let [first, second] = strikes
+            && first.accuses
+            && second.harm.is_of_one_server()
+        {
+            terms.excuse(Party::All, second.from);
+        }
         terms
     }
 
-    fn allow_for(&mut self, setup: Setup, &Strike { harm, aim, from, to }: &Strike) {
+    fn allow_for(&mut self, setup: Setup, &Strike { harm, aim, from, to, .. }: &Strike) {
         // "Old reads" and "A stopped mount process" in docs/semantics.md, with a second to spare.
         self.read_lag = self.read_lag.max(if harm.is_of_one_server() { 3.0 } else { 11.0 });
         if setup.glusterfs {
@@ -112,6 +120,7 @@ mod tests {
     fn errors_from(layout: Layout, events: [(Harm, usize); 2]) -> Option<Seconds> {
         let strike = |(harm, server), from| Strike {
             harm,
+            accuses: false,
             aim: Aim { server, client: "a", span: 5.0, seed: 0 },
             from,
             to: from + 5.0,
