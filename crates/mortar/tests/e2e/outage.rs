@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use mortar_testkit::lab::Lab;
-use mortar_testkit::{needs, wait};
+use mortar_testkit::needs::{self, Need};
+use mortar_testkit::wait;
 
-use crate::cluster::{self, System, Systems};
+use crate::cluster::{self, SPOOL, System, Systems};
 use crate::ledger::Ledger;
 use crate::script::Script;
+use crate::steps;
 
 /// Timeout for the writer's progress, enough for debug builds on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -85,7 +87,7 @@ fn an_fsync_follows_a_power_cut() -> Result<()> {
     cluster::both_bricks_written(&lab)?;
     let (servers, go_on) = (["gfs1", "gfs2"].map(|name| lab.host(name)), lab.dir().join("go-on"));
     let bricks = servers.map(|server| cluster::brick_path(&lab, server.name()).display().to_string());
-    let args = format!("{} {} {}", cluster::SPOOL, go_on.display(), bricks.join(" "));
+    let args = format!("{SPOOL} {} {}", go_on.display(), bricks.join(" "));
     let script = Script::start(&lab, "kolab", "syncs-later", SYNCS_LATER, &args)?;
     ensure!(wait::until(PATIENCE, || script.output().contains("written")), "{}", script.output());
     // Without its links, the mount cannot sync the file on one server while the other one is being cut off.
@@ -126,9 +128,9 @@ assert found == count, f"{found} of {count} lines"
 /// Another host's lines make the offsets lag that the logger's kernel sends.
 fn a_logger_is_cut_off() -> Result<()> {
     let lab = cluster::imap0()?;
-    let (client, log, stop) = (lab.host("kolab"), format!("{}/log", cluster::SPOOL), lab.dir().join("stop"));
+    let (client, log, stop) = (lab.host("kolab"), format!("{SPOOL}/log"), lab.dir().join("stop"));
     cluster::mount_spool(&lab)?;
-    cluster::mount_at(&lab, "gfs1", cluster::SPOOL)?;
+    cluster::mount_at(&lab, "gfs1", SPOOL)?;
     let script = Script::start(&lab, "kolab", "logger", REPEATS_A_LINE, &format!("{log} {}", stop.display()))?;
     let writes = |lines: usize| {
         let wanted = script.output().lines().count() + lines;
@@ -136,7 +138,7 @@ fn a_logger_is_cut_off() -> Result<()> {
         Ok(())
     };
     writes(1)?;
-    lab.host("gfs1").ok(&format!("seq 100 >> {log} && umount {}", cluster::SPOOL))?;
+    lab.host("gfs1").ok(&format!("seq 100 >> {log} && umount {}", SPOOL))?;
     for _ in 0..2 {
         // Long enough for the mount to be the sole client.
         writes(100)?;
@@ -364,4 +366,23 @@ fn a_glusterfs_cluster_loses_power_and_comes_back() {
     if needs::met("a_glusterfs_cluster_loses_power_and_comes_back", &cluster::with_glusterfs(&needs::LAB)) {
         cluster::must(the_cluster_loses_power(Systems::GLUSTERFS));
     }
+}
+
+#[test]
+fn a_call_is_repeated_if_a_brick_that_is_up_fails_like_an_absent_one() {
+    let wanted = [&needs::LAB[..], &[Need::Program("strace", "strace")]].concat();
+    if !needs::met("a_call_is_repeated_if_a_brick_that_is_up_fails_like_an_absent_one", &wanted) {
+        return;
+    }
+    cluster::must(steps::started("@a").and_then(|lab| {
+        let gfs1 = lab.host("gfs1");
+        steps::volume(&lab, "set imap0 performance.write-behind off")?;
+        cluster::mount_at(&lab, "kolab", SPOOL)?;
+        gfs1.ok("setsid -f strace -f -e trace=symlinkat -e inject=symlinkat:error=ENOTCONN:when=1 \
+            -p $(cat /run/mortar/vols/imap0/*.pid) >/run/calls 2>&1")?;
+        // A mount waits for bricks in its first seconds anyway.
+        steps::soon(gfs1, "grep attached /run/calls && sleep 4")?;
+        lab.host("kolab").ok(&format!("ln -s mail {SPOOL}/link"))?;
+        gfs1.ok("grep INJECTED /run/calls && test -L /srv/gfs/a/link").map(drop)
+    }));
 }

@@ -34,6 +34,9 @@ use crate::process::watchdog::Watchdog;
 
 /// How long an unmount waits for the bricks to take back locks and marks.
 const QUIESCE_LIMIT: Duration = Duration::from_secs(5);
+/// How long a call is repeated that lacks a copy although all bricks are up: a copy that is being healed refuses a change
+/// whose lead was late, and a slow call may fail long after a brick's return.
+const PASSES_WITHIN: Duration = Duration::from_secs(3);
 
 /// Why a mount did not come up, or ended other than by being unmounted.
 #[derive(Debug, thiserror::Error)]
@@ -271,8 +274,12 @@ fn goes_on_waiting(switch: &Arc<Switch>, is_hard: bool) -> impl Fn(&Context, Dur
         let lacks_volfile = switch.is_outdated();
         let is_awaited =
             |brick: &Arc<BrickClient>| brick.is_awaited(waited) || lacks_volfile && waited < brick.patience();
+        let may_pass = waited < PASSES_WITHIN && switch.graph().bricks().iter().all(|brick| brick.is_up());
         ctx.pid != Pid::default()
-            && (is_hard || switch.awaits_new_brick(waited) || switch.graph().bricks().iter().any(is_awaited))
+            && (is_hard
+                || may_pass
+                || switch.awaits_new_brick(waited)
+                || switch.graph().bricks().iter().any(is_awaited))
             && !ctx.thread.is_some_and(signals::is_killed)
     }
 }
