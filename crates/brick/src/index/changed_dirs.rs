@@ -23,7 +23,7 @@ use super::folder::Folder;
 use crate::tree::handle_path::{gfid_text, parse_gfid};
 
 const NAME: &str = "changed";
-/// By this time the file system of every copy has committed a change: ext4 does so after 5 s, XFS after 30 s.
+/// By this time every copy has a change on its disk ([`crate::store::Store::commit_in_time`]).
 const COMMITTED_AFTER: Duration = Duration::from_secs(60);
 /// How often entries are checked for their age.
 const LOOK_EVERY: Duration = Duration::from_secs(10);

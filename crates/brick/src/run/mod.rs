@@ -191,6 +191,7 @@ async fn serve(options: &Options, mut brick_options: BrickOptions, control: &Han
     }));
 
     let running = Running::start(&brick_options)?;
+    tokio::spawn(Arc::clone(&running.store).commit_in_time());
     if let Some(make) = &options.set {
         running.brick.lead((make.0)());
     }

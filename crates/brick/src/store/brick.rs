@@ -3,6 +3,7 @@
 
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use mortar_logic::distribute::linkto;
 use mortar_sys::{Loc, at};
@@ -46,6 +47,8 @@ pub(crate) struct StoreParts {
     pub(crate) changed_dirs: Arc<ChangedDirs>,
     pub(crate) intents: Arc<Intents>,
     pub(crate) landfill: Arc<Landfill>,
+    /// Whether anything may have changed since [`super::Store::commit_in_time`] last began a sync.
+    pub(crate) is_uncommitted: AtomicBool,
     room: Room,
     aside: Aside,
     shared_sync: SharedSync,
@@ -72,7 +75,8 @@ impl StoreParts {
         let room = Room::new(Arc::clone(&tree), Arc::clone(&intents));
         let landfill = Arc::new(Landfill { tree: Arc::clone(&tree), intents: Arc::clone(&intents) });
         let (shared_sync, done) = (SharedSync::default(), Done::default());
-        Self { tree, index, changed_dirs, intents, landfill, room, aside, shared_sync, done, hidden }
+        let is_uncommitted = AtomicBool::new(true);
+        Self { tree, index, changed_dirs, intents, landfill, is_uncommitted, room, aside, shared_sync, done, hidden }
     }
 
     pub(super) fn reconfigure(&self, options: StoreOptions) {
@@ -95,7 +99,12 @@ impl StoreParts {
 
     /// Performs a fop to its end, unless it is a repetition of a change that was done.
     pub(crate) fn perform(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
-        self.done.with_receipt(request, |request| self.perform_unless_done(ctx, request))
+        let is_change = request.effect().is_change();
+        let outcome = self.done.with_receipt(request, |request| self.perform_unless_done(ctx, request));
+        if is_change {
+            self.is_uncommitted.store(true, Ordering::Release);
+        }
+        outcome
     }
 
     fn perform_unless_done(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {

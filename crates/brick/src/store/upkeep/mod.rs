@@ -5,6 +5,7 @@
 //! synced_writes  the same for a write that asks for its own sync
 //! streams        syncs a quickly growing file in the background
 //! shared_sync    one sync of the file system for all callers that want one at the same time
+//! commit         syncs the file system before clients forget their changes
 //! replay         at the start: restores what the intent log promises
 //! space          the reserve of free space, and STATFS
 //! spare_room     blocks that are kept for changes which a client has answered already
@@ -13,6 +14,7 @@
 //! health         the thread that checks whether the disk still answers
 //! ```
 
+mod commit;
 pub(crate) mod fsync;
 pub(crate) mod health;
 pub(crate) mod hold;
