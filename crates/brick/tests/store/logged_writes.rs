@@ -138,6 +138,20 @@ fn no_write_is_replayed_into_a_new_file_with_the_same_gfid() {
 }
 
 #[test]
+fn an_unsynced_write_is_on_the_disk_when_its_client_forgets_it() {
+    let Some((disk, brick)) = logging("an_unsynced_write_is_on_the_disk_when_its_client_forgets_it") else { return };
+    let clock = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let pass = |seconds| clock.block_on(async { tokio::time::sleep(std::time::Duration::from_secs(seconds)).await });
+    clock.spawn(std::sync::Arc::clone(&brick.store).commit_in_time());
+    pass(1);
+    let file = brick.create(Gfid::ROOT, "f", b"mail").unwrap();
+    pass(59);
+    drop(clock);
+    let brick = brick.reopened_with(|_| disk.lose_power().expect("nothing is open"));
+    assert_eq!(brick.read_all(file), Ok(b"mail".to_vec()));
+}
+
+#[test]
 fn more_writes_than_the_log_holds_survive_a_power_cut() {
     let Some((disk, brick)) = logging("more_writes_than_the_log_holds_survive_a_power_cut") else { return };
     let mut table = Table::new(&brick, "f", OLD_BYTES);
