@@ -138,7 +138,7 @@ fn a_logger_is_cut_off() -> Result<()> {
         Ok(())
     };
     writes(1)?;
-    lab.host("gfs1").ok(&format!("seq 100 >> {log} && umount {}", SPOOL))?;
+    lab.host("gfs1").ok(&format!("seq 100 >> {log} && umount {SPOOL}"))?;
     for _ in 0..2 {
         // Long enough for the mount to be the sole client.
         writes(100)?;
