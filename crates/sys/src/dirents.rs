@@ -65,7 +65,10 @@ pub fn portion(dir: BorrowedFd<'_>, from: u64, mut take: impl FnMut(Borrowed<'_>
 }
 
 fn start<'a>(dir: BorrowedFd<'a>, from: u64, buffer: &'a mut [MaybeUninit<u8>]) -> Result<RawDir<'a, BorrowedFd<'a>>> {
-    rustix::fs::seek(dir, SeekFrom::Start(from)).map_err(errno)?;
+    // ext4 takes its own offsets for invalid once the directory is removed. getdents(2) would say ENOENT.
+    let is_removed = || rustix::fs::fstat(dir).is_ok_and(|stat| stat.st_nlink == 0);
+    rustix::fs::seek(dir, SeekFrom::Start(from))
+        .map_err(|error| errno(if is_removed() { rustix::io::Errno::NOENT } else { error }))?;
     Ok(RawDir::new(dir, buffer))
 }
 
@@ -161,5 +164,20 @@ mod tests {
         seen.dedup();
         assert_eq!(seen.len(), 2002);
         let _ = std::fs::remove_dir_all(path);
+    }
+
+    #[test]
+    fn a_listing_that_goes_on_in_a_removed_directory_fails_with_enoent() {
+        let path = std::env::temp_dir().join(format!("mortar-removed-{}", std::process::id()));
+        std::fs::create_dir(&path).unwrap();
+        let opened = std::fs::File::open(&path).unwrap();
+        let (dir, mut next) = (std::os::fd::AsFd::as_fd(&opened), 0);
+        super::list(dir, 0, |entry| {
+            next = entry.next;
+            true
+        })
+        .unwrap();
+        std::fs::remove_dir(&path).unwrap();
+        assert_eq!(super::list(dir, next, |_| true).err(), Some(mortar_types::Errno::ENOENT));
     }
 }
