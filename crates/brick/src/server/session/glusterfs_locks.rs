@@ -103,8 +103,13 @@ impl ClientSession {
             (&*self.brick.stack.locks, Context { client: self.id(), ..Context::default() });
         let target = Fgetxattr { gfid, fd, name: Some(keys::XATTR_DHT_LINKTO.into()), xdata: None };
         let began = Instant::now();
-        while layer.fop(&root, target.clone()).await.is_ok() {
-            let Ok(found) = layer.fop(&root, Fstat { gfid, fd, xdata: None }).await else { break };
+        loop {
+            match layer.fop(&root, target.clone()).await.map_err(|failure| failure.errno) {
+                Ok(_) => {}
+                Err(Errno::ENODATA | Errno::ENOENT | Errno::ESTALE) => break,
+                Err(_) => return Err(Errno::ENOLCK),
+            }
+            let found = layer.fop(&root, Fstat { gfid, fd, xdata: None }).await.map_err(|_| Errno::ENOLCK)?;
             match linkto::phase(&found.stat) {
                 Phase::Resting => break,
                 Phase::Copying if self.brick.moves.is_before_handover(gfid) => break,
