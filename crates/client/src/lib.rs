@@ -52,6 +52,6 @@ mod tests;
 
 pub use brick::BrickClient;
 pub use connect::ConnectError;
-pub use options::{GLUSTERD_PORT, Identity, Options, OptionsError};
+pub use options::{GLUSTERD_PORT, GLUSTERFS_PING_TIMEOUT_SECS, Identity, Options, OptionsError, PING_TIMEOUT_OF_VIRT};
 pub use state::ConnectionState;
 pub use subdir::MountedDir;

@@ -20,9 +20,9 @@ use crate::subdir::MountedDir;
 pub const GLUSTERD_PORT: u16 = 24007;
 
 /// GlusterFS's default for `network.ping-timeout`. This value in a volfile selects `SILENCE` instead.
-const GLUSTERFS_PING_TIMEOUT_SECS: u32 = 42;
+pub const GLUSTERFS_PING_TIMEOUT_SECS: u32 = 42;
 /// The ping timeout that the group `virt` sets.
-const PING_TIMEOUT_OF_VIRT: Duration = Duration::from_secs(20);
+pub const PING_TIMEOUT_OF_VIRT: Duration = Duration::from_secs(20);
 /// The default ping timeout: a brick that owes a reply and is silent for this long is disconnected.
 const SILENCE: Duration = Duration::from_secs(1);
 /// The connect timeout. It is short because the kernel retries only after 1, 3 and 7 s, and a host that returns in

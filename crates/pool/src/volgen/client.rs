@@ -142,8 +142,9 @@ pub fn rebalance(volume: &Volume) -> Option<String> {
 /// Does [`mortar_client::Options::discount_ping_timeout_of_virt`] for healers, leads and movers. Their volfiles do not show
 /// that a volume is sharded, and they would keep their locks from the mounts while they wait for a silent brick.
 fn fail_over_as_mounts(graph: &mut Graph, values: &Values<'_>) {
-    if values.is_on("features.shard") && values.get("network.ping-timeout") == Some("20") {
-        graph.set_all("protocol/client", "ping-timeout", "42");
+    let seconds = values.get("network.ping-timeout").and_then(|text| text.parse().ok());
+    if values.is_on("features.shard") && seconds == Some(mortar_client::PING_TIMEOUT_OF_VIRT.as_secs()) {
+        graph.set_all("protocol/client", "ping-timeout", &mortar_client::GLUSTERFS_PING_TIMEOUT_SECS.to_string());
     }
 }
 
