@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 
 use mortar_types::fop::LockType;
-use mortar_types::{Context, Gfid, Pid, Request, keys};
+use mortar_types::{Context, Errno, Gfid, Outcome, Pid, Request, keys};
 use parking_lot::Mutex;
 
 /// What a mover's request says about a file, if it succeeds.
@@ -29,6 +29,15 @@ impl MoveStep {
                 Some(Self::Ends(lock.gfid))
             }
             _ => None,
+        }
+    }
+
+    /// A request that failed says nothing, unless the file has been removed.
+    pub(super) fn after<T>(self, outcome: &Outcome<T>) -> Option<Self> {
+        let (Self::Begins(gfid) | Self::Ends(gfid)) = self;
+        match outcome {
+            Ok(_) => Some(self),
+            Err(failure) => matches!(failure.errno, Errno::ENOENT | Errno::ESTALE).then_some(Self::Ends(gfid)),
         }
     }
 }

@@ -190,7 +190,7 @@ impl ClientSession {
             (request, Some(unknown)) => Box::pin(outdated::perform(top, &unknown, ctx, request)).await,
             (request, None) => top.call(ctx, request).await,
         };
-        if let (Some(step), Ok(_)) = (step, &outcome) {
+        if let Some(step) = step.and_then(|step| step.after(&outcome)) {
             self.brick.moves.note(step, |gfid| self.brick.stack.locks.is_in_handover(gfid));
         }
         outcome
