@@ -2,13 +2,10 @@
 //! of these inodes fails, as `replicate` makes it for a replica set.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use mortar_types::open_flags::O_DSYNC;
-use mortar_types::{Errno, Fd, Gfid, Outcome, Reply, Request, keys};
-
-/// After this time every file system has written a change by itself.
-const COMMITTED_AFTER: Duration = Duration::from_secs(60);
+use mortar_types::{Backlog, Errno, Fd, Gfid, Outcome, Reply, Request, keys};
 
 #[derive(Default)]
 pub(super) struct Unsynced {
@@ -18,6 +15,7 @@ pub(super) struct Unsynced {
     named: HashMap<Gfid, (Gfid, Instant)>,
     /// The inodes that may have lost changes, with the fds that were open then and have not been told.
     lost: HashMap<Gfid, Vec<Fd>>,
+    pub(super) backlog: Backlog<Instant>,
 }
 
 /// What a request does to the disk.
@@ -67,8 +65,9 @@ impl Unsynced {
             }
             return Ok(());
         }
-        drop_committed(&mut self.changed, now, |at| *at);
-        drop_committed(&mut self.named, now, |(_, at)| *at);
+        let committed_after = self.backlog.committed_after(now);
+        drop_committed(&mut self.changed, |at| now >= *at + committed_after);
+        drop_committed(&mut self.named, |(_, at)| now >= *at + committed_after);
         let named = match &*reply {
             Reply::EntryReply(made) => Some(made.stat.gfid),
             Reply::RenameReply(renamed) => Some(renamed.stat.gfid),
@@ -86,9 +85,10 @@ impl Unsynced {
 
     /// The brick has lost its power after it was last heard at `heard`. `open`: the files that are open.
     pub(super) fn power_cut(&mut self, heard: Instant, open: impl Iterator<Item = (Gfid, Fd)>) {
-        self.changed.retain(|_, at| heard < *at + COMMITTED_AFTER);
+        let committed_after = self.backlog.committed_after(heard);
+        self.changed.retain(|_, at| heard < *at + committed_after);
         let mut lost: HashMap<Gfid, Vec<Fd>> = self.changed.drain().map(|(gfid, _)| (gfid, Vec::new())).collect();
-        self.named.retain(|_, (dir, at)| lost.contains_key(dir) && heard < *at + COMMITTED_AFTER);
+        self.named.retain(|_, (dir, at)| lost.contains_key(dir) && heard < *at + committed_after);
         lost.extend(self.named.drain().map(|(gfid, _)| (gfid, Vec::new())));
         for (gfid, fd) in open {
             lost.entry(gfid).and_modify(|untold| untold.push(fd));
@@ -112,15 +112,17 @@ impl Unsynced {
 }
 
 /// Drops the old changes of a table that would have to grow.
-fn drop_committed<T>(changes: &mut HashMap<Gfid, T>, now: Instant, made_at: fn(&T) -> Instant) {
+fn drop_committed<T>(changes: &mut HashMap<Gfid, T>, is_committed: impl Fn(&T) -> bool) {
     if changes.len() == changes.capacity() {
-        changes.retain(|_, change| now < made_at(change) + COMMITTED_AFTER);
+        changes.retain(|_, change| !is_committed(change));
         changes.reserve(changes.len());
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use mortar_types::fop::{AckReply, EntryReply, Fsync, Fsyncdir, Link, Write};
     use mortar_types::{Dict, Value};
 
@@ -160,6 +162,16 @@ mod tests {
         let sync = |fd, xdata| Fsyncdir { gfid: Gfid::ROOT, fd, datasync: 0, xdata };
         assert!(succeeds(&mut unsynced, sync(Fd::ANONYMOUS, Some(internal))));
         assert!(!succeeds(&mut unsynced, sync(Fd(2), None)));
+    }
+
+    #[test]
+    fn an_old_write_is_lost_if_the_disk_was_behind() {
+        let (mut unsynced, age) = (Unsynced::default(), Duration::from_secs(100));
+        succeeds(&mut unsynced, Write::new(FILE, Fd(1), 0, "x"));
+        let later = Instant::now() + age;
+        unsynced.backlog = Backlog::reported(age, later);
+        unsynced.power_cut(later, [(FILE, Fd(1))].into_iter());
+        assert!(!succeeds(&mut unsynced, fsync(1)));
     }
 
     #[test]

@@ -302,6 +302,7 @@ impl Upcalls {
                 }
                 self.upwards.tell(upcall);
             }
+            Upcall::Backlog { age } => self.connections.unsynced.child_has_backlog(id, age),
             Upcall::RecallLease { .. } | Upcall::BricksChanged | Upcall::Silent { .. } => self.upwards.tell(upcall),
         }
     }

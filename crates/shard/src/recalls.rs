@@ -40,7 +40,8 @@ impl UpcallSink for Below {
             | Upcall::EntrylkContention { .. }
             | Upcall::RecallLease { .. }
             | Upcall::BricksChanged
-            | Upcall::Silent { .. } => {}
+            | Upcall::Silent { .. }
+            | Upcall::Backlog { .. } => {}
         }
         layer.tell(upcall);
     }

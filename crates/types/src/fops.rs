@@ -98,6 +98,8 @@ pub enum Upcall {
     /// The brick has evicted the client that runs in `process`. A mount passes this on to all bricks of the volume
     /// ([`crate::keys::IPC_SILENT`]), so that they do not wait for that client one after the other.
     Silent { process: bytes::Bytes },
+    /// The brick's disk may still lack changes up to this age, so the client must not forget them ([`crate::Backlog`]).
+    Backlog { age: Duration },
 }
 
 /// How long a cache trusts a reply of bricks that promise to recall it. An upper cache may take over data that is

@@ -3,6 +3,8 @@
 //! Sources: `xlators/protocol/server/src/server.c: server_process_event_upcall`,
 //! `xlators/protocol/client/src/client-callback.c`, `rpc/xdr/src/glusterfs3-xdr.x`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use mortar_types::fop::{EntrylkType, Flock};
@@ -44,6 +46,10 @@ pub enum Callback {
     /// See [`Upcall::Silent`].
     Silent {
         process: Bytes,
+    },
+    /// See [`Upcall::Backlog`].
+    Backlog {
+        seconds: u32,
     },
 }
 
@@ -174,6 +180,7 @@ impl Callback {
             Self::EntrylkContention(_) => procedure::ENTRYLK_CONTENTION,
             Self::Recall(_) => procedure::RECALL,
             Self::Silent { .. } => procedure::SILENT,
+            Self::Backlog { .. } => procedure::BACKLOG,
         }
     }
 
@@ -189,6 +196,7 @@ impl Callback {
             Self::EntrylkContention(body) => body.put(out),
             Self::Recall(body) => body.put(out),
             Self::Silent { process } => out.opaque(process),
+            Self::Backlog { seconds } => out.u32(*seconds),
         }
     }
 
@@ -209,6 +217,7 @@ impl Callback {
             procedure::ENTRYLK_CONTENTION => Self::EntrylkContention(Field::take(&mut from)?),
             procedure::RECALL => Self::Recall(Field::take(&mut from)?),
             procedure::SILENT => Self::Silent { process: from.opaque()? },
+            procedure::BACKLOG => Self::Backlog { seconds: from.u32()? },
             other => return Err(DecodeError::Unknown { field: "callback procedure", value: other.into() }),
         };
         from.finish()?;
@@ -242,6 +251,7 @@ impl Callback {
                 Upcall::Recall { id: body.id, what: body.what.into(), release: RecallGuard::default() }
             }
             Self::Silent { process } => Upcall::Silent { process },
+            Self::Backlog { seconds } => Upcall::Backlog { age: Duration::from_secs(seconds.into()) },
             Self::FetchSpec | Self::InodeFlush | Self::EventNotify(_) | Self::GetSnaps | Self::Statedump { .. } => {
                 return None;
             }
@@ -285,6 +295,7 @@ impl From<Upcall> for Callback {
             }
             Upcall::Recall { id, what, .. } => Self::Recall(Recall { id, what: what.to_vec() }),
             Upcall::Silent { process } => Self::Silent { process },
+            Upcall::Backlog { age } => Self::Backlog { seconds: age.as_secs().try_into().unwrap_or(u32::MAX) },
         }
     }
 }
@@ -356,6 +367,13 @@ mod tests {
         let callback = Callback::from(upcall);
         round_trip(&callback);
         assert!(matches!(callback.into_upcall(), Some(Upcall::RecallLease { kind: 2, id: [9, ..], .. })));
+    }
+
+    #[test]
+    fn a_backlog_keeps_its_age() {
+        let callback = Callback::from(Upcall::Backlog { age: Duration::from_secs(70) });
+        round_trip(&callback);
+        assert!(matches!(callback.into_upcall(), Some(Upcall::Backlog { age }) if age.as_secs() == 70));
     }
 
     #[test]

@@ -75,4 +75,6 @@ pub mod callback {
     pub const RECALL: u32 = 0x6d6f;
     /// Mortar's own, for clients that understand evictions (`mortar_types::keys::EVICTIONS`).
     pub const SILENT: u32 = 0x6d70;
+    /// Mortar's own. Its older clients ignore it.
+    pub const BACKLOG: u32 = 0x6d71;
 }

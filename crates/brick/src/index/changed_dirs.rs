@@ -16,15 +16,13 @@ use std::time::{Duration, Instant};
 
 use mortar_sys::file_system::Order;
 use mortar_sys::{Result, at, dirents};
-use mortar_types::{Errno, Gfid};
+use mortar_types::{COMMITTED_AFTER, Errno, Gfid};
 use parking_lot::Mutex;
 
 use super::folder::Folder;
 use crate::tree::handle_path::{gfid_text, parse_gfid};
 
 const NAME: &str = "changed";
-/// By this time every copy has a change on its disk ([`crate::store::Store::commit_in_time`]).
-const COMMITTED_AFTER: Duration = Duration::from_secs(60);
 /// How often entries are checked for their age.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 

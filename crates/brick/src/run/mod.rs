@@ -191,7 +191,8 @@ async fn serve(options: &Options, mut brick_options: BrickOptions, control: &Han
     }));
 
     let running = Running::start(&brick_options)?;
-    tokio::spawn(Arc::clone(&running.store).commit_in_time());
+    let brick = Arc::clone(&running.brick);
+    tokio::spawn(Arc::clone(&running.store).commit_in_time(move |age| brick.announce_backlog(age)));
     if let Some(make) = &options.set {
         running.brick.lead((make.0)());
     }

@@ -38,7 +38,7 @@ mod subdir;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use mortar_api::access::ServedHost;
 use mortar_api::metrics::FileCount;
@@ -260,6 +260,11 @@ impl Brick {
         for session in self.sessions() {
             session.announce_down();
         }
+    }
+
+    /// See [`mortar_types::Upcall::Backlog`].
+    pub fn announce_backlog(&self, age: Duration) {
+        self.sessions().iter().for_each(|session| session.announce_backlog(age));
     }
 
     fn options(&self) -> Arc<ServerOptions> {

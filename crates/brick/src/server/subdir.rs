@@ -154,7 +154,7 @@ impl Root {
     /// Replaces the mounted directory's gfid by the root's in an upcall.
     pub fn hide_in(&self, upcall: &mut Upcall) {
         match upcall {
-            Upcall::Up | Upcall::Down | Upcall::BricksChanged | Upcall::Silent { .. } => {}
+            Upcall::Up | Upcall::Down | Upcall::BricksChanged | Upcall::Silent { .. } | Upcall::Backlog { .. } => {}
             Upcall::InodelkContention { gfid, .. }
             | Upcall::EntrylkContention { gfid, .. }
             | Upcall::RecallLease { gfid, .. } => *gfid = self.outward(*gfid),

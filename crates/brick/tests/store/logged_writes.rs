@@ -142,7 +142,7 @@ fn an_unsynced_write_is_on_the_disk_when_its_client_forgets_it() {
     let Some((disk, brick)) = logging("an_unsynced_write_is_on_the_disk_when_its_client_forgets_it") else { return };
     let clock = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let pass = |seconds| clock.block_on(async { tokio::time::sleep(std::time::Duration::from_secs(seconds)).await });
-    clock.spawn(std::sync::Arc::clone(&brick.store).commit_in_time());
+    clock.spawn(std::sync::Arc::clone(&brick.store).commit_in_time(drop));
     pass(1);
     let file = brick.create(Gfid::ROOT, "f", b"mail").unwrap();
     pass(59);

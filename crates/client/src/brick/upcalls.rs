@@ -88,6 +88,10 @@ impl Shared {
                 self.forget_standing(generation);
                 self.tell(upcall);
             }
+            Upcall::Backlog { age } => {
+                self.unsynced.lock().backlog = mortar_types::Backlog::reported(age, Instant::now());
+                self.tell(upcall);
+            }
             other => self.tell(other),
         }
     }

@@ -147,7 +147,8 @@ impl UpcallSink for Invalidator {
             | Upcall::EntrylkContention { .. }
             | Upcall::RecallLease { .. }
             | Upcall::BricksChanged
-            | Upcall::Silent { .. } => {}
+            | Upcall::Silent { .. }
+            | Upcall::Backlog { .. } => {}
         }
     }
 }

@@ -8,14 +8,13 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_logic::replicate::unsynced::{Forgotten, Lost};
 use mortar_types::{ChildSet, Fd, Gfid};
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use super::unsynced::COMMITTED_AFTER;
 
 /// Stands for the inodes for which there was no room. Their loss concerns the sync of every file.
 pub(super) const ANY_INODE: Gfid = Gfid::NULL;
@@ -149,10 +148,10 @@ impl Losses {
         records.insert(gfid, Record { loss, at: Instant::now(), told: Vec::new() });
     }
 
-    pub(super) fn note_place(&self, gfid: Gfid, dir: Gfid, name: &Bytes) {
+    pub(super) fn note_place(&self, gfid: Gfid, dir: Gfid, name: &Bytes, committed_after: Duration) {
         let (records, mut places, at) = (self.records.lock(), self.places.lock(), Instant::now());
         if places.len() == places.capacity() {
-            places.retain(|gfid, place| at < place.at + COMMITTED_AFTER || place.is_doubted(*gfid, &records));
+            places.retain(|gfid, place| at < place.at + committed_after || place.is_doubted(*gfid, &records));
             let left = places.len();
             places.reserve(left);
         }
@@ -296,7 +295,7 @@ mod tests {
     async fn a_sync_does_not_cover_a_rename_that_came_after_its_beginning() {
         let (losses, file, began) = (Losses::default(), Gfid([7; 16]), Instant::now());
         tokio::time::advance(std::time::Duration::from_millis(1)).await;
-        losses.note_place(file, Gfid::ROOT, &"new".into());
+        losses.note_place(file, Gfid::ROOT, &"new".into(), mortar_types::COMMITTED_AFTER);
         losses.forget_place(file, began);
         losses.note(Gfid::ROOT, Loss { names: None, is_everywhere: true, is_of_inode: false, next_fd: Fd(0) });
         assert_eq!(losses.place(file), Some((Gfid::ROOT, "new".into())));
@@ -305,7 +304,7 @@ mod tests {
     #[test]
     fn a_new_layer_doubts_a_name_whose_directory_has_reported_its_loss() {
         let (before, after, file) = (Losses::default(), Losses::default(), Gfid([7; 16]));
-        before.note_place(file, Gfid::ROOT, &"new".into());
+        before.note_place(file, Gfid::ROOT, &"new".into(), mortar_types::COMMITTED_AFTER);
         before.note(Gfid::ROOT, Loss { names: None, is_everywhere: true, is_of_inode: false, next_fd: Fd(0) });
         assert!(before.tell(Gfid::ROOT, Fd(0)));
         after.inherit(&before);

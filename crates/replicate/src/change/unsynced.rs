@@ -7,10 +7,10 @@
 
 mod doubts;
 mod inherit;
+mod memory;
 mod places;
 mod rescue;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -19,204 +19,20 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::informed::{PresenceReport, is_accused};
-use mortar_logic::replicate::unsynced::{ChangedAspect, Forgotten, InodeChanges, Lost, NAMES_MAX, Sessions};
+use mortar_logic::replicate::unsynced::{ChangedAspect, Forgotten, InodeChanges, Lost, Sessions};
 use mortar_set::all_children::{Replies, first_success};
 use mortar_set::children::Children;
 use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap, Value, keys};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::lost::{ANY_INODE, Evidence, Losses, NameResult, Rescue};
+use super::lost::{ANY_INODE, Evidence, Losses, Rescue};
 use super::torn::{Grown, Mender};
 use crate::changelogs::Changelogs;
 use crate::scheme::{Fds, OpenFd};
-use doubts::Doubt;
-
-/// After this time every file system has committed by itself: ext4 after 5 s (`commit=`), XFS after 30 s (`xfssyncd_centisecs`),
-/// and dirty pages have been written (`vm.dirty_expire_centisecs`).
-pub(super) const COMMITTED_AFTER: Duration = Duration::from_secs(60);
-
-/// Limits the number of remembered inodes, about 200 bytes each. Further ones are remembered together, as [`ANY_INODE`].
-const INODES_MAX: usize = 65_536;
-
-/// Remembered inodes that are checked whenever a change is noted.
-const LOOKS: usize = 2;
+use memory::{Entry, INODES_MAX, Memory};
 
 /// Limits how many inodes are marked concurrently.
 const MARKED_AT_ONCE: usize = 32;
-
-struct Entry {
-    changes: InodeChanges,
-    grown: Option<Grown>,
-    evidence: Evidence,
-    last: Instant,
-    /// The directory and the name with which this client has made the inode, until that gets another name or is synced.
-    place: Option<(Gfid, Bytes)>,
-}
-
-impl Entry {
-    fn new(last: Instant) -> Self {
-        Self { changes: InodeChanges::default(), grown: None, evidence: Evidence::default(), last, place: None }
-    }
-
-    /// Whether the entry can be dropped: it is empty, or all bricks have committed its changes. `lost`: when each child
-    /// was lost that has not been accused yet. A change that was uncommitted at that time stays so.
-    fn is_done(&self, now: Instant, lost: &HashMap<SubvolId, Instant>) -> bool {
-        if now.saturating_duration_since(self.last) <= COMMITTED_AFTER {
-            return self.changes.is_nothing() && self.grown.is_none();
-        }
-        let is_committed = |id: SubvolId| {
-            let lived_until = lost.get(&id).map_or(now, |lost| now.min(*lost));
-            lived_until.saturating_duration_since(self.last) > COMMITTED_AFTER
-        };
-        let grown = self.grown.iter().flat_map(|grown| grown.made.iter()).filter(|(_, made)| made.is_some());
-        let mut by = self.changes.by().iter().chain(grown.map(|(id, _)| id));
-        by.all(is_committed)
-    }
-}
-
-#[derive(Default)]
-struct UnsyncedTable {
-    inodes: HashMap<Gfid, Entry>,
-    /// The keys of `inodes`, each once. The first is checked next for expiry.
-    order: VecDeque<Gfid>,
-    /// The most recent `Sessions`. Most changes share it, because the same children make them in the same sessions.
-    sessions: Option<Arc<Sessions>>,
-    /// A fixed order keeps simulated runs reproducible.
-    doubts: BTreeMap<Gfid, Doubt>,
-    /// When each child was lost, until it is back and has been accused of what it may have forgotten.
-    lost: HashMap<SubvolId, Instant>,
-    /// Some child has forgotten changes, and no child was up on which that could be recorded.
-    is_owed: bool,
-}
-
-/// The bounded memory of unsynced changes.
-#[derive(Default)]
-struct Memory {
-    state: Mutex<UnsyncedTable>,
-}
-
-impl UnsyncedTable {
-    /// Checks a few inodes and drops the expired ones. This runs for each noted change, so every inode gets its turn.
-    fn forget_old(&mut self, now: Instant) {
-        for _ in 0..LOOKS {
-            let Some(gfid) = self.order.pop_front() else { return };
-            let is_old = self.inodes.get(&gfid).is_none_or(|entry| entry.is_done(now, &self.lost));
-            if is_old {
-                self.inodes.remove(&gfid);
-            } else if self.inodes.len() > INODES_MAX && gfid != ANY_INODE {
-                self.inodes.remove(&gfid);
-                let by = self.sessions.clone();
-                let rest = self.entry(ANY_INODE, now);
-                (rest.changes.contents, rest.last) = (by, now);
-            } else {
-                self.order.push_back(gfid);
-            }
-        }
-    }
-
-    fn entry(&mut self, gfid: Gfid, now: Instant) -> &mut Entry {
-        self.inodes.entry(gfid).or_insert_with(|| {
-            self.order.push_back(gfid);
-            Entry::new(now)
-        })
-    }
-
-    fn shared(&mut self, sessions: Sessions) -> Arc<Sessions> {
-        match &self.sessions {
-            Some(known) if **known == sessions => Arc::clone(known),
-            _ => Arc::clone(self.sessions.insert(Arc::new(sessions))),
-        }
-    }
-}
-
-impl Memory {
-    fn note(&self, gfid: Gfid, what: ChangedAspect<'_>, by: Sessions) {
-        let (mut state, now) = (self.state.lock(), Instant::now());
-        state.forget_old(now);
-        let by = state.shared(by);
-        let entry = state.entry(gfid, now);
-        entry.last = now;
-        (entry.evidence.rescue, entry.evidence.is_removed) = (Rescue::None, false);
-        if entry.changes.names.is_empty() {
-            entry.evidence.names.clear();
-        }
-        entry.changes.note(what, by);
-    }
-
-    fn note_result(&self, dir: Gfid, result: NameResult) {
-        if let Some(entry) =
-            self.state.lock().inodes.get_mut(&dir).filter(|entry| entry.evidence.names.len() < NAMES_MAX)
-        {
-            entry.evidence.names.push(result);
-        }
-    }
-
-    fn note_grown(&self, gfid: Gfid, grown: Grown) {
-        let (mut state, now) = (self.state.lock(), Instant::now());
-        let entry = state.entry(gfid, now);
-        entry.last = now;
-        entry.grown = Some(match entry.grown.take() {
-            Some(earlier) => earlier.join(grown),
-            None => grown,
-        });
-    }
-
-    /// Forgets the appends to a file, because they are synced.
-    fn forget_grown(&self, gfid: Gfid) {
-        if let Some(entry) = self.state.lock().inodes.get_mut(&gfid) {
-            entry.grown = None;
-        }
-    }
-
-    /// Takes what is known of an inode, to make it durable or to accuse the copies that have forgotten it.
-    fn take(&self, gfid: Gfid) -> Option<InodeChanges> {
-        let mut state = self.state.lock();
-        let UnsyncedTable { inodes, lost, .. } = &mut *state;
-        let entry = inodes.get_mut(&gfid).filter(|entry| !entry.is_done(Instant::now(), lost))?;
-        Some(std::mem::take(&mut entry.changes))
-    }
-
-    fn note_removed(&self, gfid: Gfid) {
-        if let Some(entry) = self.state.lock().inodes.get_mut(&gfid) {
-            entry.evidence.is_removed = true;
-        }
-    }
-
-    fn take_all(&self) -> Vec<(Gfid, Entry)> {
-        let (mut state, now) = (self.state.lock(), Instant::now());
-        state.order.clear();
-        state.is_owed = false;
-        let UnsyncedTable { inodes, lost, .. } = &mut *state;
-        let mut all: Vec<(Gfid, Entry)> = inodes.drain().filter(|(_, entry)| !entry.is_done(now, lost)).collect();
-        // A fixed order keeps simulated runs reproducible.
-        all.sort_unstable_by_key(|(gfid, _)| *gfid);
-        all
-    }
-
-    fn put_back(&self, gfid: Gfid, changes: InodeChanges) {
-        if changes.is_nothing() {
-            return;
-        }
-        self.state.lock().entry(gfid, Instant::now()).changes.join(changes);
-    }
-
-    /// As [`Self::put_back`], with the evidence that was taken together with the changes.
-    fn put_back_with(&self, gfid: Gfid, changes: InodeChanges, mut evidence: Evidence) {
-        if changes.is_nothing() {
-            return;
-        }
-        let mut state = self.state.lock();
-        let entry = state.entry(gfid, Instant::now());
-        if !entry.changes.is_nothing() {
-            (evidence.rescue, evidence.is_removed) = (Rescue::None, false);
-        }
-        evidence.names.append(&mut entry.evidence.names);
-        evidence.names.truncate(NAMES_MAX);
-        entry.evidence = evidence;
-        entry.changes.join(changes);
-    }
-}
 
 pub(crate) struct Unsynced {
     children: Arc<Children>,
@@ -286,7 +102,7 @@ impl Unsynced {
                 entry.place = is_new.then(|| (dir, Bytes::copy_from_slice(name)));
             }
             if !is_new {
-                self.losses.note_place(gfid, dir, name);
+                self.losses.note_place(gfid, dir, name, self.memory.committed_after());
             }
         }
         let results = old.map(|old| (old, None)).into_iter().chain(new.zip(made).map(|(new, gfid)| (new, Some(gfid))));
@@ -314,17 +130,22 @@ impl Unsynced {
 
     /// Notes when a child went down. Its changes do not count as committed by time that passes after this moment.
     pub(crate) fn child_is_lost(&self, id: SubvolId) {
-        self.memory.state.lock().lost.entry(id).or_insert_with(Instant::now);
+        self.memory.state.lock().disks.lost.entry(id).or_insert_with(Instant::now);
+    }
+
+    /// See [`mortar_types::Upcall::Backlog`].
+    pub(crate) fn child_has_backlog(&self, id: SubvolId, age: Duration) {
+        self.memory.note_backlog(id, age);
     }
 
     /// Whether a child that is gone may be back soon.
     fn is_awaited(&self, id: SubvolId) -> bool {
-        self.memory.state.lock().lost.get(&id).is_none_or(|lost| lost.elapsed() < crate::missed::AWAITED_FOR)
+        self.memory.state.lock().disks.lost.get(&id).is_none_or(|lost| lost.elapsed() < crate::missed::AWAITED_FOR)
     }
 
     /// Notes that a returned child has been accused of what it may have forgotten.
     pub(crate) fn child_is_told(&self, id: SubvolId) {
-        self.memory.state.lock().lost.remove(&id);
+        self.memory.state.lock().disks.lost.remove(&id);
     }
 
     fn forgotten(&self, changes: &InodeChanges, now: &Sessions) -> Forgotten {
@@ -345,7 +166,7 @@ impl Unsynced {
         self.memory.forget_grown(gfid);
         let place = self.memory.state.lock().inodes.get_mut(&gfid).and_then(|entry| entry.place.take());
         if let Some((dir, name)) = place.filter(|_| synced.and(self.children.up()) != self.children.everybody()) {
-            self.losses.note_place(gfid, dir, &name);
+            self.losses.note_place(gfid, dir, &name, self.memory.committed_after());
         }
         let Some(changes) = self.memory.take(gfid) else { return };
         let changes = InodeChanges { attributes: changes.attributes, ..InodeChanges::default() };
@@ -566,86 +387,4 @@ fn synced_everywhere(mut replies: Replies) -> Outcome<Reply> {
         _ => None,
     });
     failed.map_or_else(|| first_success(replies), Err)
-}
-
-#[cfg(test)]
-mod tests {
-    use mortar_logic::replicate::unsynced::NAMES_MAX;
-
-    use super::*;
-
-    const DIR: Gfid = Gfid::ROOT;
-
-    fn sessions(sessions: [Option<u64>; 2]) -> Sessions {
-        sessions.to_vec().into()
-    }
-
-    fn forgotten_names(memory: &Memory, now: [Option<u64>; 2]) -> Vec<(Bytes, ChildSet)> {
-        let forgotten = memory.take(DIR).map(|changes| changes.forgotten(&sessions(now), None));
-        let names = forgotten.map(|forgotten| forgotten.names).unwrap_or_default();
-        names.into_iter().map(|(name, lost)| (name, lost.by)).collect()
-    }
-
-    fn change(memory: &Memory, name: &str, by: [Option<u64>; 2]) {
-        memory.note(DIR, ChangedAspect::Name(&Bytes::from(name.to_owned())), sessions(by));
-    }
-
-    #[tokio::test]
-    async fn a_copy_with_another_session_may_have_forgotten_earlier_changes() {
-        let memory = Memory::default();
-        change(&memory, "a", [Some(0), Some(0)]);
-        change(&memory, "b", [Some(0), Some(1)]);
-        assert_eq!(forgotten_names(&memory, [Some(0), Some(1)]), [("a".into(), ChildSet::only(SubvolId(1)))]);
-        assert_eq!(forgotten_names(&memory, [Some(0), Some(7)]), [], "returned once");
-    }
-
-    #[tokio::test]
-    async fn a_copy_that_cannot_sync_is_accused_unless_it_never_made_the_change() {
-        let memory = Memory::default();
-        change(&memory, "a", [Some(0), Some(0)]);
-        assert_eq!(forgotten_names(&memory, [Some(0), None]), [("a".into(), ChildSet::only(SubvolId(1)))]);
-        change(&memory, "a", [Some(0), None]);
-        assert_eq!(forgotten_names(&memory, [Some(0), None]), []);
-    }
-
-    #[tokio::test]
-    async fn all_names_are_compared_after_too_many_changes() {
-        let memory = Memory::default();
-        for number in 0..2 * NAMES_MAX {
-            change(&memory, &number.to_string(), [Some(0), Some(0)]);
-        }
-        // A copy that misses the last change is accused of that one only.
-        change(&memory, "last", [Some(0), None]);
-        let forgotten = memory.take(DIR).unwrap().forgotten(&sessions([Some(0), None]), None);
-        assert!(forgotten.more_names.by[SubvolId(1)]);
-    }
-
-    #[tokio::test]
-    async fn names_that_could_not_be_synced_stay_bounded() {
-        let memory = Memory::default();
-        for round in 0..3 {
-            let before = memory.take(DIR);
-            for number in 0..NAMES_MAX {
-                change(&memory, &format!("{round}-{number}"), [Some(0), Some(0)]);
-            }
-            memory.put_back(DIR, before.unwrap_or_default());
-        }
-        let changes = memory.take(DIR).unwrap();
-        assert_eq!(changes.names.len(), NAMES_MAX);
-        assert!(changes.forgotten(&sessions([Some(0), None]), None).more_names.by[SubvolId(1)]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn old_changes_are_forgotten_and_the_memory_is_bounded() {
-        let memory = Memory::default();
-        change(&memory, "old", [Some(0), Some(0)]);
-        tokio::time::advance(COMMITTED_AFTER + Duration::from_secs(1)).await;
-        memory.note(Gfid::TRASH, ChangedAspect::Contents, sessions([Some(0), Some(0)]));
-        assert_eq!(memory.take_all().len(), 1);
-        for number in 1..2 * INODES_MAX as u128 {
-            memory.note(Gfid(number.to_be_bytes()), ChangedAspect::Contents, sessions([Some(0), Some(0)]));
-        }
-        assert!(memory.take(ANY_INODE).is_some_and(|dropped| dropped.contents.is_some()));
-        assert!(memory.take_all().len() <= INODES_MAX + 1);
-    }
 }

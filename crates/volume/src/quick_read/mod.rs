@@ -426,7 +426,8 @@ impl QuickReadCore {
             | Upcall::EntrylkContention { .. }
             | Upcall::RecallLease { .. }
             | Upcall::BricksChanged
-            | Upcall::Silent { .. } => {}
+            | Upcall::Silent { .. }
+            | Upcall::Backlog { .. } => {}
         }
         if let Some(above) = &*self.sink.load() {
             above.0.upcall(upcall);

@@ -205,6 +205,12 @@ impl ClientSession {
         }
     }
 
+    pub(super) fn announce_backlog(&self, age: Duration) {
+        if let Some(bound) = self.bound().filter(|bound| !bound.is_glusterfs) {
+            ClientSink { connection: Arc::clone(&self.connection), root: bound.root }.upcall(Upcall::Backlog { age });
+        }
+    }
+
     fn bound(&self) -> Option<Arc<AdmittedClient>> {
         self.bound.read().clone()
     }

@@ -124,12 +124,20 @@ impl Syncing<'_> {
 
     /// Brings all earlier changes to the disk, sharing one sync with other callers.
     pub(crate) fn sync_all(&self) -> Result<()> {
-        self.shared_sync.run(|| {
-            // The kernel reports a failure once per descriptor. A new one is opened here, so that the descriptor of the
-            // intent log's checkpoints misses none.
-            let root = at::open_dir(self.tree.root.as_fd(), b".")?;
-            file::sync_file_system(root.as_fd())
-        })
+        self.shared_sync.run(|| self.sync_file_system())
+    }
+
+    /// As [`Self::sync_all`], when no client waits. A failure is kept for the next one that does, because the kernel will not
+    /// report it again.
+    pub(crate) fn sync_all_unasked(&self) -> Result<()> {
+        self.sync_file_system().inspect_err(|errno| self.shared_sync.fail_next(*errno))
+    }
+
+    fn sync_file_system(&self) -> Result<()> {
+        // The kernel reports a failure once per descriptor. A new one is opened here, so that the descriptor of the
+        // intent log's checkpoints misses none.
+        let root = at::open_dir(self.tree.root.as_fd(), b".")?;
+        file::sync_file_system(root.as_fd())
     }
 }
 

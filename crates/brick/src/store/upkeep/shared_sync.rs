@@ -21,6 +21,12 @@ struct SyncCounts {
 }
 
 impl SharedSync {
+    /// Makes the next sync fail, and one that is under way.
+    pub(crate) fn fail_next(&self, errno: Errno) {
+        let mut state = self.state.lock();
+        state.failed = Some((state.begun + 1, errno));
+    }
+
     /// Returns when a sync has ended that began after this call: the caller's own or another's.
     ///
     /// # Errors
@@ -56,6 +62,13 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn a_failure_that_nobody_waited_for_is_reported_once() {
+        let shared = SharedSync::default();
+        shared.fail_next(Errno::EIO);
+        assert_eq!([shared.run(|| Ok(())), shared.run(|| Ok(()))], [Err(Errno::EIO), Ok(())]);
+    }
 
     #[test]
     fn who_comes_during_a_sync_shares_the_next_one() {

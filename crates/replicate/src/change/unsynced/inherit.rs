@@ -1,5 +1,6 @@
 //! Carries the memory of unsynced changes over a change of the graph, so that a power cut just after it is noticed.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use mortar_logic::replicate::unsynced::{InodeChanges, Sessions};
@@ -31,8 +32,13 @@ impl Unsynced {
                 grown.mended = same.select(|_, old| old.is_some_and(|old| grown.mended[old]));
             }
         }
-        table.lost = same.iter().filter_map(|(id, old)| Some((id, *table.lost.get(old.as_ref()?)?))).collect();
+        renumber(&mut table.disks.lost, same);
+        renumber(&mut table.disks.backlogs, same);
         *self.memory.state.lock() = table;
         self.losses.inherit(&before.losses);
     }
+}
+
+fn renumber<T: Copy>(by_child: &mut HashMap<SubvolId, T>, same: &SubvolMap<Option<SubvolId>>) {
+    *by_child = same.iter().filter_map(|(id, old)| Some((id, *by_child.get(old.as_ref()?)?))).collect();
 }
