@@ -1,14 +1,16 @@
 //! Starts the workers of a round and collects their ledgers.
 
 use std::fs::{self, File};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Result, ensure};
 use mortar_testkit::{program, wait};
 
-use crate::clock::Clock;
+use crate::clock::{Clock, Seconds};
 use crate::cluster::{Cluster, MOUNT_POINT};
+use crate::judge::registers;
 use crate::ledger::{self, Entry};
 use crate::plan::Plan;
 use crate::work::Work;
@@ -18,6 +20,8 @@ pub(crate) struct Crew<'a> {
     cluster: &'a Cluster,
     plan: Plan,
     pub(crate) clock: Clock,
+    /// When all copies of a subvolume were without power.
+    pub(crate) blackouts: Vec<Range<Seconds>>,
     folder: PathBuf,
     /// Each running worker, and the path of its ledger.
     running: Vec<(Child, PathBuf)>,
@@ -33,6 +37,7 @@ impl<'a> Crew<'a> {
             cluster,
             plan: plan.clone(),
             clock: Clock::start(),
+            blackouts: Vec::new(),
             folder,
             running: Vec::new(),
             ledgers: Vec::new(),
@@ -122,6 +127,7 @@ impl<'a> Crew<'a> {
                 entries.extend(ledger::read(path)?);
             }
             entries.sort_by(|left, right| left.began.total_cmp(&right.began));
+            entries.extend(registers::unreported_losses(&entries, &self.blackouts));
             Ok((*work, entries))
         };
         self.plan.works.iter().map(history).collect()

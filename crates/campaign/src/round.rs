@@ -54,6 +54,11 @@ pub(crate) fn play<'a>(cluster: &'a Cluster, plan: &Plan, resting: &mut Option<C
     }
     clock::sleep(CALM);
     let strikes = strike_pair(cluster, plan, crew.clock, &mut outcome);
+    for (Blow { event, .. }, strike) in plan.blows.iter().zip(&strikes) {
+        if event.has(Mark::CutsPower) && (event.harm == Harm::AllServers || plan.setup.layout.copies() == 1) {
+            crew.blackouts.push(strike.from..strike.to);
+        }
+    }
     clock::sleep(CALM);
     outcome.check("work", crew.stop());
     outcome.check("heal", cluster.await_whole(settings.patience()));

@@ -19,7 +19,7 @@ pub(crate) use stage::{Declined, Stage};
 #[rustfmt::skip]
 pub(crate) static EVENTS: &[Event] = {
     use Harm::{AllServers, ClientLink, Disk, EachServer, Mount, Network, Nothing, Server};
-    use Mark::{Accuses, AddsCopy, Moves, NeedsBackup, NeedsMover, NeedsOlder, NeedsReplicas, NeedsTwoSets};
+    use Mark::{Accuses, AddsCopy, CutsPower, Moves, NeedsBackup, NeedsMover, NeedsOlder, NeedsReplicas, NeedsTwoSets};
     &[
         row("kill-brick", Server, &[], crashes::brick, "A server's bricks are killed, and its daemon starts them again"),
         row("kill-daemon", Server, &[], crashes::daemon, "A server's daemon is killed"),
@@ -27,9 +27,9 @@ pub(crate) static EVENTS: &[Event] = {
         row("kill-healer", Nothing, &[NeedsReplicas], crashes::healer, "A healer is killed"),
         row("kill-mover", Nothing, &[NeedsMover], crashes::mover, "A process that moves files is killed"),
         row("kill-mount", Mount, &[], crashes::mount, "A mount is killed"),
-        row("power-cut", Server, &[], crashes::power_cut, "A server loses power and all that is not synced"),
-        row("blackout", AllServers, &[], crashes::blackout, "All servers lose power"),
-        row("fail-disk", Server, &[], disks::fail, "A server's disk answers EIO until the server is started again"),
+        row("power-cut", Server, &[CutsPower], crashes::power_cut, "A server loses power and all that is not synced"),
+        row("blackout", AllServers, &[CutsPower], crashes::blackout, "All servers lose power"),
+        row("fail-disk", Server, &[CutsPower], disks::fail, "A server's disk answers EIO until the server is started again"),
         row("fill-disk", Server, &[], disks::fill, "Another program takes all room on a server's disk"),
         row("cut-server", Server, &[], network::server, "A server is cut off"),
         row("cut-one-way", Server, &[], network::one_way, "A server can only send, or only receive"),
@@ -111,6 +111,8 @@ impl Harm {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
+    /// Disks lose what was not synced.
+    CutsPower,
     /// It starts movers.
     Moves,
     /// It can only strike during an event that moves.

@@ -2,7 +2,7 @@
 
 pub(crate) mod bricks;
 mod counters;
-mod registers;
+pub(crate) mod registers;
 mod service;
 mod sets;
 pub(crate) mod terms;

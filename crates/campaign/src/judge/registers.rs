@@ -1,6 +1,7 @@
 //! A read returns the last acknowledged write, a later one, or one that is in doubt. A register has one writer.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::{Breach, Findings};
 use crate::clock::Seconds;
@@ -37,6 +38,24 @@ pub(super) fn judge(entries: &[Entry], lag: Seconds) -> Findings {
         }
     }
     findings
+}
+
+/// The writes in doubt that stand for what GlusterFS's client may have lost in a blackout. Its fsync does not notice a
+/// loss, and succeeds for a directory if any subvolume answers. A rename may be left with both names, which are bits.
+pub(crate) fn unreported_losses(entries: &[Entry], blackouts: &[Range<Seconds>]) -> Vec<Entry> {
+    let (mut values, mut losses) = (BTreeMap::new(), Vec::new());
+    for entry in entries.iter().filter(|entry| entry.host == GLUSTERFS_CLIENT && entry.answer == Answer::Done) {
+        let Call::Write(key, value) = &entry.call else { continue };
+        let before = values.insert(key, *value).unwrap_or(0);
+        if blackouts.iter().any(|blackout| entry.began < blackout.end && blackout.start < entry.ended) {
+            losses.extend([before, before | value].map(|left| Entry {
+                call: Call::Write(key.clone(), left),
+                answer: Answer::Failed("a loss that is not reported".to_owned()),
+                ..entry.clone()
+            }));
+        }
+    }
+    losses
 }
 
 /// Why `read` may not return `value`. `writes` are in their order.
@@ -83,6 +102,18 @@ mod tests {
             let entries =
                 [write(1.0, 1, failed()), write(2.0, 2, Answer::Done), write(3.0, 3, failed()), audit(Some(value))];
             assert_eq!(judge(&entries, 0.0).len(), faults, "{value}");
+        }
+    }
+
+    #[test]
+    fn only_a_write_of_glusterfs_during_a_blackout_may_be_lost_without_an_error() {
+        for (host, blackout, faults) in
+            [(GLUSTERFS_CLIENT, 2.2..4.0, 0), (GLUSTERFS_CLIENT, 3.0..4.0, 1), ("a", 2.2..4.0, 1)]
+        {
+            let write = |at, value| Entry { host: host.to_owned(), ..write(at, value, Answer::Done) };
+            let mut entries = vec![write(1.0, 1), write(2.0, 2), audit(Some(1))];
+            entries.extend(unreported_losses(&entries, &[blackout]));
+            assert_eq!(judge(&entries, 0.0).len(), faults, "{host}");
         }
     }
 
