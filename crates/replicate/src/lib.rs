@@ -350,6 +350,10 @@ impl SetLayer for Replicate {
         self.dispatch.data.unsynced.accusations_done().await
     }
 
+    async fn hand_over(&self) {
+        self.dispatch.data.unsynced.hand_over().await;
+    }
+
     fn uses(&self, brick: SubvolId) -> bool {
         self.children.is_up(brick)
     }

@@ -72,6 +72,9 @@ pub trait SetLayer: Fops {
     /// bricks. Returns when the bricks have confirmed it or are gone.
     async fn quiesce(&self) -> Quiet;
 
+    /// Syncs the changes that only this client would miss after a brick's power cut, because it is about to end.
+    async fn hand_over(&self);
+
     /// Whether requests go to this brick. One that has come up may have to wait for accusations, or for the others.
     fn uses(&self, brick: SubvolId) -> bool;
 }

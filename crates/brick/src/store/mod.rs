@@ -32,7 +32,7 @@ use async_trait::async_trait;
 use brick::StoreParts;
 use mortar_types::{Context, Errno, Fops, Gfid, Outcome, Reply, Request};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
+use tokio::sync::{Notify, OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
 use upkeep::health::{self, HealthCheck};
 use upkeep::landfill::{self, Janitor};
 
@@ -54,6 +54,8 @@ const INLINE_IO_BYTES: usize = 256 * 1024;
 pub struct Store {
     brick: Arc<StoreParts>,
     name: String,
+    /// See [`Self::commit_soon`].
+    hurry: Notify,
     _intents: Option<Keeper>,
     _changed_dirs: Option<Expiry>,
     /// Threads that end with the store. They are restarted when their options change.
@@ -88,7 +90,14 @@ impl Store {
         let brick = Arc::new(StoreParts::open_brick(options)?);
         let (intents, changed_dirs) = (brick.intents.tend(), brick.changed_dirs.expire());
         let background = Mutex::new(Background::start(&brick));
-        Ok(Arc::new(Self { brick, name, _intents: intents, _changed_dirs: changed_dirs, background }))
+        Ok(Arc::new(Self {
+            brick,
+            name,
+            hurry: Notify::new(),
+            _intents: intents,
+            _changed_dirs: changed_dirs,
+            background,
+        }))
     }
 
     /// Takes changed options. Which directory it is, the watchlists of its index and the size of its caches stay.

@@ -160,6 +160,14 @@ fn accuse_small_files(reports: &SubvolMap<Option<InodeReport>>, data: &mut Child
     }
 }
 
+/// Whether a copy with contents has missed an append, which no mark may record: work for a heal.
+pub fn has_short_copy(reports: &SubvolMap<Option<InodeReport>>, arbiter: Option<ChildSet>) -> bool {
+    let copies = ChildSet::all(reports.len()).minus(arbiter.unwrap_or(ChildSet::NONE));
+    let mut long = copies;
+    accuse_small_files(reports, &mut long);
+    long != copies
+}
+
 /// Whether any child that answered accuses some child: work for a heal.
 pub fn needs_heal(reports: &SubvolMap<Option<InodeReport>>) -> bool {
     reports.iter().any(|(_, report)| {
@@ -190,6 +198,15 @@ mod tests {
             links: 1,
             changed: Timespec::default(),
         })
+    }
+
+    #[test]
+    fn a_shorter_copy_needs_a_heal_unless_it_is_the_arbiter_or_a_client_writes() {
+        let mut reports: SubvolMap<_> = vec![report(9, &[]), report(0, &[])].into();
+        assert!(has_short_copy(&reports, None));
+        assert!(!has_short_copy(&reports, Some(ChildSet::only(SubvolId(1)))));
+        reports[SubvolId(0)].as_mut().unwrap().locked = true;
+        assert!(!has_short_copy(&reports, None));
     }
 
     fn sets(readable: &Readable) -> (Vec<bool>, Vec<bool>) {

@@ -34,6 +34,8 @@ use crate::process::watchdog::Watchdog;
 
 /// How long an unmount waits for the bricks to take back locks and marks.
 const QUIESCE_LIMIT: Duration = Duration::from_secs(5);
+/// How long an unmounted volume waits for the bricks to sync its last changes.
+const HAND_OVER_LIMIT: Duration = Duration::from_secs(20);
 /// How long a call is repeated that lacks a copy although all bricks are up: a copy that is being healed refuses a change
 /// whose lead was late, and a slow call may fail long after a brick's return.
 const PASSES_WITHIN: Duration = Duration::from_secs(3);
@@ -284,13 +286,21 @@ fn goes_on_waiting(switch: &Arc<Switch>, is_hard: bool) -> impl Fn(&Context, Dur
     }
 }
 
-/// Releases the locks and marks that the replicate layers hold, so that no dirty mark is left for the healer. A brick
-/// that does not answer must not keep the process alive: its marks are healed when it returns.
+/// Releases the locks and marks that the replicate layers hold, so that no dirty mark is left for the healer, and
+/// hands the unsynced changes over. A brick that does not answer must not keep the process alive: its marks are healed
+/// when it returns.
 async fn quiesce(switch: &Switch) {
     for set in switch.graph().sets() {
         if tokio::time::timeout(QUIESCE_LIMIT, set.layer.quiesce()).await.is_err() {
             tracing::warn!("a brick does not answer; its locks end with the connection");
         }
+    }
+    let graph = switch.graph();
+    let handed_over = futures::future::join_all(graph.sets().iter().map(|set| set.layer.hand_over()));
+    if tokio::time::timeout(HAND_OVER_LIMIT, handed_over).await.is_err() {
+        tracing::warn!(
+            "the bricks have not synced the last changes; if one loses power now, run `volume heal VOLUME full`"
+        );
     }
 }
 

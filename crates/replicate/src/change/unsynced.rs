@@ -6,6 +6,7 @@
 //! names in it is away, the brick is accused immediately: this client may be gone when the brick returns.
 
 mod doubts;
+pub(crate) mod hand_over;
 mod inherit;
 mod memory;
 mod places;
@@ -130,7 +131,11 @@ impl Unsynced {
 
     /// Notes when a child went down. Its changes do not count as committed by time that passes after this moment.
     pub(crate) fn child_is_lost(&self, id: SubvolId) {
-        self.memory.state.lock().disks.lost.entry(id).or_insert_with(Instant::now);
+        self.memory.state.lock().disks.lost.entry(id).or_insert_with(|| {
+            let now = Instant::now();
+            self.hand_over_later(id, now);
+            now
+        });
     }
 
     /// See [`mortar_types::Upcall::Backlog`].

@@ -230,7 +230,7 @@ impl Copies {
             }),
             _ => None,
         });
-        if readable::needs_heal(&reports) {
+        if readable::needs_heal(&reports) || readable::has_short_copy(&reports, self.children.arbiters) {
             self.healer.suspect(gfid, place.parent, place.name);
         }
         LastLookup {

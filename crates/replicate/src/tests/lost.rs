@@ -603,3 +603,29 @@ async fn a_copy_that_a_write_finds_shorter_is_accused_before_the_answer() {
     client.write(file, 5, "678").await.unwrap();
     assert_eq!(volume.counters(1, &["a"], PENDING[0]), "00000001 00000000 00000000");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_absent_brick_is_accused_of_unsynced_changes_if_it_stays_away_or_the_client_ends() {
+    use crate::change::unsynced::hand_over::ACCUSED_AFTER;
+    for (away, ends, is_accused) in
+        [(ACCUSED_AFTER / 2, false, false), (ACCUSED_AFTER / 2, true, true), (ACCUSED_AFTER * 2, false, true)]
+    {
+        let volume = Volume::new(2);
+        let client = volume.client();
+        client.write(client.file("a").await, 0, "text").await.unwrap();
+        client.layer.quiesce().await;
+        volume.bricks[1].set_up(false);
+        tokio::time::sleep(away).await;
+        if ends {
+            client.layer.hand_over().await;
+        }
+        volume.bricks[1].set_up(true);
+        tokio::time::sleep(ACCUSED_AFTER).await;
+        assert_eq!(volume.bricks[0].indexed_names(Gfid::ROOT) == ["a"], is_accused, "{away:?} {ends}");
+        if is_accused {
+            volume.bricks[0].lose_unsynced();
+            assert_eq!(volume.bricks[0].at(&["a"]).unwrap().data, b"text");
+            assert!(volume.counters(0, &["a"], PENDING[1]).starts_with("00000001"));
+        }
+    }
+}

@@ -341,6 +341,9 @@ impl Session for ClientSession {
         let open = self.fds.lock().drain();
         if let Some(bound) = self.bound.write().take() {
             tracing::info!(peer = %self.connection.peer(), client = bound.process_uuid, "client disconnected");
+            if !is_background(&bound) && bound.process_name != LEAD {
+                self.brick.stack.store.commit_soon();
+            }
         }
         if open.is_empty() {
             return;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use mortar_types::{BACKLOG_REPORT_EVERY, COMMITTED_AFTER};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::store::Store;
@@ -22,7 +23,15 @@ impl Store {
     /// Never returns. The first sync is at once, for the changes of a process that was killed. `report` gets the age of a
     /// backlog ([`mortar_types::Upcall::Backlog`]).
     pub async fn commit_in_time(self: Arc<Self>, report: impl Fn(Duration)) {
-        keep_up(|| self.commit(), report).await;
+        keep_up(|| self.commit(), &self.hurry, report).await;
+    }
+
+    /// Brings the next sync forward, because a client has gone with its memory. A brick without replicas has no copy to
+    /// differ from.
+    pub(crate) fn commit_soon(&self) {
+        if self.brick.tree.settings.get().lists_changed_dirs {
+            self.hurry.notify_one();
+        }
     }
 
     /// Returns whether all earlier changes are on the disk.
@@ -39,13 +48,16 @@ impl Store {
     }
 }
 
-async fn keep_up<F: Future<Output = bool>>(commit: impl Fn() -> F, report: impl Fn(Duration)) {
+async fn keep_up<F: Future<Output = bool>>(commit: impl Fn() -> F, hurry: &Notify, report: impl Fn(Duration)) {
     let committed_until = Mutex::new(Instant::now());
     let commits = async {
         let mut turns = tokio::time::interval(COMMIT_EVERY);
         turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            turns.tick().await;
+            tokio::select! {
+                _ = turns.tick() => {}
+                () = hurry.notified() => {}
+            }
             let began = Instant::now();
             if commit().await {
                 *committed_until.lock() = began;
@@ -79,8 +91,20 @@ mod tests {
             succeeds
         };
         let report = |age: Duration| ages.lock().push(age.as_secs());
-        tokio::time::timeout(COMMIT_EVERY * 10, keep_up(commit, report)).await.unwrap_err();
+        tokio::time::timeout(COMMIT_EVERY * 10, keep_up(commit, &Notify::new(), report)).await.unwrap_err();
         ages.into_inner()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_that_leave_together_cause_one_further_sync() {
+        let (syncs, hurry) = (Mutex::new(0), Notify::new());
+        let commit = || async {
+            *syncs.lock() += 1;
+            true
+        };
+        (0..3).for_each(|_| hurry.notify_one());
+        tokio::time::timeout(COMMIT_EVERY / 2, keep_up(commit, &hurry, drop)).await.unwrap_err();
+        assert_eq!(syncs.into_inner(), 2);
     }
 
     #[tokio::test(start_paused = true)]

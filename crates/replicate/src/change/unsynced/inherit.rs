@@ -34,7 +34,11 @@ impl Unsynced {
         }
         renumber(&mut table.disks.lost, same);
         renumber(&mut table.disks.backlogs, same);
+        let lost = same.map(|id, _| table.disks.lost.get(&id).copied());
         *self.memory.state.lock() = table;
+        for (id, lost) in lost.iter().filter_map(|(id, lost)| Some((id, (*lost)?))) {
+            self.hand_over_later(id, lost);
+        }
         self.losses.inherit(&before.losses);
     }
 }

@@ -179,6 +179,21 @@ impl Memory {
         }
     }
 
+    /// The uncommitted changes of the inodes that can take a mark, each with the time of its last one.
+    pub(super) fn to_be_marked(&self) -> Vec<(Gfid, Instant, InodeChanges)> {
+        let (state, now) = (self.state.lock(), Instant::now());
+        let entries =
+            state.order.iter().filter(|gfid| **gfid != ANY_INODE).filter_map(|gfid| state.inodes.get_key_value(gfid));
+        let open = entries.filter(|(_, entry)| !entry.evidence.is_removed && !entry.is_done(now, &state.disks));
+        open.map(|(gfid, entry)| (*gfid, entry.last, entry.changes.clone())).collect()
+    }
+
+    pub(super) fn forget_unless_changed(&self, gfid: Gfid, last: Instant) {
+        if let Some(entry) = self.state.lock().inodes.get_mut(&gfid).filter(|entry| entry.last == last) {
+            (entry.changes, entry.grown) = (InodeChanges::default(), None);
+        }
+    }
+
     pub(super) fn take_all(&self) -> Vec<(Gfid, Entry)> {
         let (mut state, now) = (self.state.lock(), Instant::now());
         state.order.clear();

@@ -15,11 +15,7 @@ impl Unsynced {
             due.map(|(gfid, entry)| (*gfid, entry.last, entry.changes.by())).collect()
         };
         let keepers = due.iter().fold(ChildSet::NONE, |all, (.., by)| all.or(*by));
-        let xdata = Some(Dict::new().with(keys::SYNC_ALSO, Value::Int(1)));
-        let request = Fsyncdir { gfid: Gfid::ROOT, fd: Fd::ANONYMOUS, datasync: 0, xdata }.into();
-        let asked = keepers.and(self.children.up());
-        let replies = self.children.broadcast(&Context::internal(Context::default().pid), asked, &request).await;
-        let synced = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
+        let synced = self.sync_disks(keepers.and(self.children.up())).await;
         let (sessions, mut state) = (self.children.sessions_of(synced), self.memory.state.lock());
         for (gfid, last, _) in due {
             if let Some(entry) = state.inodes.get_mut(&gfid).filter(|entry| is_due(entry) && entry.last == last)
@@ -28,5 +24,13 @@ impl Unsynced {
                 entry.evidence.rescue = Rescue::Synced;
             }
         }
+    }
+
+    /// Has these children sync their whole file systems, and returns which ones did.
+    pub(super) async fn sync_disks(&self, asked: ChildSet) -> ChildSet {
+        let xdata = Some(Dict::new().with(keys::SYNC_ALSO, Value::Int(1)));
+        let request = Fsyncdir { gfid: Gfid::ROOT, fd: Fd::ANONYMOUS, datasync: 0, xdata }.into();
+        let replies = self.children.broadcast(&Context::internal(Context::default().pid), asked, &request).await;
+        replies.select(|_, reply| matches!(reply, Some(Ok(_))))
     }
 }
