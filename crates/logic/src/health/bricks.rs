@@ -82,15 +82,21 @@ fn down(observed: &Observation<'_>, volume: &Volume, brick: &Brick, effect: &str
     })
 }
 
-/// The finding for a brick between `reset-brick start` and `commit`: the volume lacks a copy until the admin acts.
+/// The finding for a brick between `reset-brick start` and `commit`, or after an interrupted `replace-brick`: the
+/// volume lacks a copy until the admin acts.
 fn taken_out(volume: &Volume, brick: &Brick, effect: &str) -> Finding {
     let brick = at(brick).to_string();
     let commit = ["mortar", "volume", "reset-brick", &volume.name, &brick, &brick, "commit"];
-    let summary = format!("Brick {brick} of volume {} is down: it was taken out by reset-brick", volume.name);
+    let stop = ["mortar", "volume", "reset-brick", &volume.name, &brick, "stop"];
+    let summary =
+        format!("Brick {brick} of volume {} is down: it was taken out by reset-brick or replace-brick", volume.name);
     Finding {
         volume: Some(volume.name.clone()),
         effect: Some(effect.to_owned()),
-        remedies: vec![remedy(&commit, "brings it back, when its disk is mounted")],
+        remedies: vec![
+            remedy(&commit, "erases it and has it healed, when its new disk is mounted"),
+            remedy(&stop, "brings it back with its contents"),
+        ],
         ..finding(&faults::BRICK_DOWN, brick.clone(), summary)
     }
 }
