@@ -139,6 +139,7 @@ fn keep_processes(mortard: &Arc<Mortard>, tasks: &mut JoinSet<()>) {
     let supervisor = &mortard.supervisor;
     supervisor.ask_before_bricks_start(Arc::new(ages::Gate(Arc::downgrade(&mortard.ages))));
     tasks.spawn(Arc::clone(supervisor).follow());
+    tasks.spawn(Arc::clone(supervisor).stop_strays());
     tasks.spawn(ages::keep(Arc::clone(&mortard.ages), Arc::clone(supervisor)));
     let mortard = Arc::clone(mortard);
     tasks

@@ -174,6 +174,20 @@ impl Supervisor {
         }
     }
 
+    /// Stops the processes that an earlier run of this daemon did not live to stop.
+    pub(crate) async fn stop_strays(self: Arc<Self>) {
+        // The bricks of a node that has lost its configuration go on serving.
+        if self.view.borrow().state.volumes.is_empty() {
+            return;
+        }
+        self.reconcile();
+        let files = std::fs::read_dir(&self.settings.paths.run).into_iter().flatten().flatten().map(|file| file.path());
+        let controls: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|end| end == "ctl")).collect();
+        let is_wanted = |control: &PathBuf| self.entries.lock().values().any(|entry| entry.spec.control == *control);
+        let stopped = controls.iter().map(|control| process::stop_stray(control, || is_wanted(control)));
+        futures::future::join_all(stopped).await;
+    }
+
     /// Removes the directory of a deleted volume. Its volfiles were generated and would only confuse.
     fn forget_volfiles(&self, volume: &str) {
         let dir = self.settings.paths.volume_dir(volume);

@@ -271,7 +271,7 @@ impl Keeper {
     /// Adopts a process that an earlier run of this daemon started. `None`: there is none, or it did not match the spec
     /// and was stopped.
     async fn adopt(&self) -> Option<(Client, StatusReply)> {
-        let (watched, status) = self.contact().await?;
+        let (watched, status) = contact(&self.spec.control).await?;
         let fits = match &self.spec.brick {
             Some(Brick { path, volume_id, .. }) => {
                 status.brick_path.as_deref() == Some(Path::new(path))
@@ -300,16 +300,6 @@ impl Keeper {
         serde_json::from_slice(&std::fs::read(self.words_file()).ok()?).ok()
     }
 
-    /// Connects to the process and asks for its status. The connection is kept, to notice when the process exits.
-    async fn contact(&self) -> Option<(Client, StatusReply)> {
-        let contacted = async {
-            let watched = Client::connect(&self.spec.control).await.ok()?;
-            let status = watched.ask(AskStatus { detail: false, clients: false }).await.ok()?;
-            Some((watched, status))
-        };
-        tokio::time::timeout(CONTROL_TIMEOUT, contacted).await.ok().flatten()
-    }
-
     async fn start(&self) -> Option<(Client, StatusReply, Child)> {
         for _ in 0..PORT_ATTEMPTS {
             let port = self.spec.brick.as_ref().map(|brick| self.ports.for_start(&brick.volume, &brick.path));
@@ -336,7 +326,7 @@ impl Keeper {
             if let Ok(Some(_)) = child.try_wait() {
                 return Err(self.last_words());
             }
-            if let Some((watched, status)) = self.contact().await {
+            if let Some((watched, status)) = contact(&self.spec.control).await {
                 return Ok(Some((watched, status, child)));
             }
             if *self.stopped.borrow() {
@@ -384,6 +374,24 @@ impl Keeper {
     }
 }
 
+/// Connects to the process and asks for its status. The connection is kept, to notice when the process exits.
+async fn contact(control: &Path) -> Option<(Client, StatusReply)> {
+    let contacted = async {
+        let watched = Client::connect(control).await.ok()?;
+        let status = watched.ask(AskStatus { detail: false, clients: false }).await.ok()?;
+        Some((watched, status))
+    };
+    tokio::time::timeout(CONTROL_TIMEOUT, contacted).await.ok().flatten()
+}
+
+/// Stops a process that an earlier run of this daemon has left, unless it `is_wanted`.
+pub(super) async fn stop_stray(control: &Path, is_wanted: impl Fn() -> bool) {
+    if let Some((watched, status)) = contact(control).await.filter(|_| !is_wanted()) {
+        tracing::info!(pid = status.pid, brick = ?status.brick_path, "stopping a process that is no longer wanted");
+        terminate(&control.display().to_string(), control, &watched, status.pid).await;
+    }
+}
+
 /// Stops a process: by requests on its control socket, then by SIGTERM, then by SIGKILL.
 async fn stop(spec: &Spec, watched: &Client, pid: u32) {
     let ended = || tokio::time::timeout(STOP_PATIENCE, watched.ended());
@@ -391,7 +399,12 @@ async fn stop(spec: &Spec, watched: &Client, pid: u32) {
     if spec.finishes && ask(&spec.control, &finish).await.is_some() && ended().await.is_ok() {
         return;
     }
-    if ask(&spec.control, &Request::Terminate).await.is_some() && ended().await.is_ok() {
+    terminate(&spec.name, &spec.control, watched, pid).await;
+}
+
+async fn terminate(name: &str, control: &Path, watched: &Client, pid: u32) {
+    let ended = || tokio::time::timeout(STOP_PATIENCE, watched.ended());
+    if ask(control, &Request::Terminate).await.is_some() && ended().await.is_ok() {
         return;
     }
     for signal in [Signal::TERM, Signal::KILL] {
@@ -400,7 +413,7 @@ async fn stop(spec: &Spec, watched: &Client, pid: u32) {
         if tokio::time::timeout(Duration::ZERO, watched.ended()).await.is_ok() {
             return;
         }
-        tracing::warn!(process = %spec.name, pid, ?signal, "does not end, sending it a signal");
+        tracing::warn!(process = %name, pid, ?signal, "does not end, sending it a signal");
         if kill_process(target, signal).is_err() || ended().await.is_ok() {
             return;
         }
