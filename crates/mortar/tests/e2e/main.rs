@@ -21,6 +21,7 @@ mod growth;
 mod habits;
 mod howto;
 mod interop;
+mod interrupted;
 mod journey;
 mod kill_rounds;
 mod last_copy;

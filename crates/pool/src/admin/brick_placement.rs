@@ -226,7 +226,14 @@ impl BrickSetup {
         })
     }
 
-    pub(super) async fn undo(&self, node: &Node, made: Vec<(Uuid, Vec<UndoRecord>)>) {
+    /// Undoes [`Self::make`] after a command has failed, unless the bricks may yet join the volume.
+    pub(super) async fn undo_after(&self, error: &Error, node: &Node, made: Vec<(Uuid, Vec<UndoRecord>)>) {
+        if !crate::members::proposals::is_in_doubt(error) {
+            self.undo(node, made).await;
+        }
+    }
+
+    async fn undo(&self, node: &Node, made: Vec<(Uuid, Vec<UndoRecord>)>) {
         for (owner, before) in made {
             let Some(places) = self.places.get(&owner) else { continue };
             if let Err(failed) = self.on(node, owner, places, Step::Undo { before }).await {

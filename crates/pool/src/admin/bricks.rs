@@ -107,7 +107,7 @@ async fn add(mortard: &Mortard, request: api::Add) -> Result<Changed, Error> {
     let applied = match written.await {
         Ok(applied) => applied,
         Err(error) => {
-            work.undo(node, made).await;
+            work.undo_after(&error, node, made).await;
             return Err(error);
         }
     };
@@ -370,7 +370,7 @@ async fn joined(
             Ok(answer)
         }
         Err(error) => {
-            work.undo(node, made).await;
+            work.undo_after(&error, node, made).await;
             Err(error)
         }
     }

@@ -108,7 +108,7 @@ async fn create(node: &Node, request: api::Create) -> Result<api::Changed, Error
             Ok(created)
         }
         Err(error) => {
-            work.undo(node, made).await;
+            work.undo_after(&error, node, made).await;
             Err(error)
         }
     }

@@ -25,7 +25,7 @@ pub(crate) mod keys;
 pub(crate) mod membership;
 pub(crate) mod node;
 pub(crate) mod peers;
-mod proposals;
+pub(crate) mod proposals;
 pub(crate) mod raft;
 pub(crate) mod resolve;
 pub(crate) mod tls;

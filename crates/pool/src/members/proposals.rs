@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use mortar_api::Error;
+use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::{Applied, Command, check};
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -22,6 +22,14 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
 const MAJORITY_GRACE: Duration = Duration::from_millis(1500);
 /// A change fails if no leader has accepted it within this time, even though a majority answers.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// The hint of a failed change that may have reached the log.
+const IN_DOUBT: &str = "The change may still take effect. Look at the configuration before you repeat it.";
+
+/// Whether the change that has failed with this error may still take effect.
+pub(crate) fn is_in_doubt(error: &Error) -> bool {
+    error.hint.as_deref() == Some(IN_DOUBT)
+}
 
 impl Node {
     /// Commits a command and waits until the connected members have applied it, so that the next request to any member
@@ -97,8 +105,29 @@ impl Node {
         Ok((index, applied))
     }
 
-    /// Commits a command without checking the pool's version: on this node if it leads, otherwise through the leader.
+    /// Commits a command without checking the pool's version.
     async fn propose_as_it_is(&self, command: Command) -> Result<(u64, Applied), Error> {
+        let (mut view, before, mut attempts) = (self.watch_view(), self.view().applied_index, 0);
+        let error = match self.attempt(&command, &mut attempts).await {
+            Ok(done) => return Ok(done),
+            // A fence counts only as it is now, and its client must not wait.
+            Err(error) if attempts == 0 || matches!(command, Command::Fence { .. }) => return Err(error),
+            Err(error) => error,
+        };
+        let is_refused = error.kind != ErrorKind::NoQuorum;
+        if is_refused && attempts == 1 {
+            return Err(error);
+        }
+        // An attempt whose answer was lost may have been committed, and may be the reason for the refusal.
+        let patience = if is_refused { APPLY_TIMEOUT } else { Duration::ZERO };
+        drop(tokio::time::timeout(patience, view.wait_for(|view| view.result_of(&command, before).is_some())).await);
+        self.view()
+            .result_of(&command, before)
+            .ok_or_else(|| if is_refused { error } else { error.with_hint(IN_DOUBT) })
+    }
+
+    /// Gives the command to the leader, which may be this node, until one answers. Counts the `attempts`.
+    async fn attempt(&self, command: &Command, attempts: &mut u32) -> Result<(u64, Applied), Error> {
         let begun = Instant::now();
         let deadline = begun + WRITE_TIMEOUT;
         loop {
@@ -113,6 +142,7 @@ impl Node {
                 continue;
             }
             let leader = self.metrics().current_leader;
+            *attempts += u32::from(leader.is_some());
             let attempt = match leader {
                 Some(leader) if leader == self.uuid() => Some(self.propose_here(command.clone(), deadline).await?),
                 Some(leader) => {

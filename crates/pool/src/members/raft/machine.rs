@@ -1,9 +1,10 @@
 //! The state machine for openraft: applies commands, stores the result, shows it to the rest of the daemon.
 
+use std::collections::VecDeque;
 use std::io::Cursor;
 use std::sync::Arc;
 
-use mortar_logic::pool::{self, Applied, PoolConfig};
+use mortar_logic::pool::{self, Applied, Command, PoolConfig};
 use openraft::storage::RaftStateMachine;
 use openraft::{
     BasicNode, Entry, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError,
@@ -21,6 +22,26 @@ use super::{Outcome, TypeConfig};
 pub(crate) struct View {
     pub applied_index: u64,
     pub state: PoolConfig,
+    /// The last commands that this process has seen change the state.
+    pub(super) recent: VecDeque<Arc<AppliedEntry>>,
+}
+
+/// More commands than a pool takes while one of them waits for an election.
+const RECENT_MAX: usize = 64;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct AppliedEntry {
+    index: u64,
+    command: Command,
+    applied: Applied,
+}
+
+impl View {
+    /// The index and result of `command`, if it has lately changed the state after the entry `after`.
+    pub(crate) fn result_of(&self, command: &Command, after: u64) -> Option<(u64, Applied)> {
+        let entry = self.recent.iter().find(|entry| entry.index > after && entry.command == *command)?;
+        Some((entry.index, entry.applied.clone()))
+    }
 }
 
 #[derive(Debug)]
@@ -28,12 +49,13 @@ pub(super) struct Machine {
     database: Database,
     /// What was stored last; read from the file at the first use.
     current: Option<StoredMachine>,
+    recent: VecDeque<Arc<AppliedEntry>>,
     view: watch::Sender<Arc<View>>,
 }
 
 impl Machine {
     pub(super) const fn new(database: Database, view: watch::Sender<Arc<View>>) -> Self {
-        Self { database, current: None, view }
+        Self { database, current: None, recent: VecDeque::new(), view }
     }
 
     async fn current(&mut self) -> Result<&mut StoredMachine, StorageError<Uuid>> {
@@ -54,9 +76,20 @@ impl Machine {
         Ok(())
     }
 
+    fn note(&mut self, index: u64, command: Command, applied: &Applied) {
+        if applied.changed {
+            self.recent.truncate(RECENT_MAX - 1);
+            self.recent.push_front(Arc::new(AppliedEntry { index, command, applied: applied.clone() }));
+        }
+    }
+
     fn show(&mut self, machine: StoredMachine) {
         let applied_index = machine.applied.map_or(0, |id| id.index);
-        self.view.send_replace(Arc::new(View { applied_index, state: machine.state.clone() }));
+        self.view.send_replace(Arc::new(View {
+            applied_index,
+            state: machine.state.clone(),
+            recent: self.recent.clone(),
+        }));
         self.current = Some(machine);
     }
 }
@@ -90,7 +123,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
             machine.applied = Some(entry.log_id);
             outcomes.push(Outcome(match entry.payload {
                 EntryPayload::Blank => Ok(Applied::default()),
-                EntryPayload::Normal(command) => pool::apply(&mut machine.state, command),
+                EntryPayload::Normal(command) => pool::apply(&mut machine.state, command.clone())
+                    .inspect(|applied| self.note(entry.log_id.index, command, applied)),
                 EntryPayload::Membership(membership) => {
                     machine.membership = StoredMembership::new(Some(entry.log_id), membership);
                     Ok(Applied::default())

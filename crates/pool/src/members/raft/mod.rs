@@ -89,6 +89,7 @@ pub(crate) fn stored_view(database: &Database) -> Result<View, DatabaseError> {
     Ok(database.machine()?.map_or_else(View::default, |stored| View {
         applied_index: stored.applied.map_or(0, |id| id.index),
         state: stored.state,
+        ..View::default()
     }))
 }
 

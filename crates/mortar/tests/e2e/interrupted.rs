@@ -1,0 +1,93 @@
+//! A mount ends with unsynced changes; a daemon dies during a command.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use mortar_testkit::lab::Lab;
+use mortar_testkit::needs::{self, Need};
+use mortar_testkit::wait;
+
+use crate::cluster::{self, SPOOL};
+use crate::steps;
+
+const LIMIT: Duration = Duration::from_secs(60);
+
+/// Appends to a file in a directory that no brick lists as changed, and waits until the file has no dirty mark.
+fn with_an_unsynced_append() -> Result<Lab> {
+    let lab = cluster::imap0()?;
+    let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
+    cluster::mount_spool(&lab)?;
+    cluster::both_bricks_written(&lab)?;
+    kolab.ok(&format!("mkdir {SPOOL}/d && echo old > {SPOOL}/d/log && umount {SPOOL}"))?;
+    gfs1.ok("gluster --mode=script volume stop imap0 && gluster volume start imap0")?;
+    kolab.ok("mount -a -t glusterfs")?;
+    cluster::both_bricks_written(&lab)?;
+    cluster::healed(&lab, LIMIT)?;
+    kolab.ok(&format!("seq 5000 >> {SPOOL}/d/log && stat -f {SPOOL}"))?;
+    let is_clean = |host| lab.host(host).ok("! ls /srv/gfs/brick/.glusterfs/indices/dirty | grep -v ^dirty").is_ok();
+    ensure!(wait::until(LIMIT, || is_clean("gfs1") && is_clean("gfs2")), "a dirty mark stays");
+    Ok(lab)
+}
+
+#[test]
+fn a_mount_that_ends_during_a_power_cut_has_the_brick_healed() {
+    steps::run("a_mount_that_ends_during_a_power_cut_has_the_brick_healed", || {
+        let lab = with_an_unsynced_append()?;
+        let (gfs2, kolab) = (lab.host("gfs2"), lab.host("kolab"));
+        gfs2.cut_power()?;
+        kolab.ok(&format!("umount {SPOOL}"))?;
+        ensure!(wait::until(LIMIT, || kolab.processes().is_empty()), "the mount does not end");
+        gfs2.restore_power()?;
+        cluster::start_daemon(gfs2)?;
+        cluster::healed(&lab, LIMIT)?;
+        gfs2.ok("(echo old; seq 5000) | cmp - /srv/gfs/brick/d/log").map(drop)
+    });
+}
+
+#[test]
+fn a_brick_that_was_to_stop_when_its_daemon_died_is_stopped_by_the_next_one() {
+    steps::run("a_brick_that_was_to_stop_when_its_daemon_died_is_stopped_by_the_next_one", || {
+        let lab = cluster::lab(1)?;
+        let gfs1 = lab.host("gfs1");
+        let (volume, leaving) = ("gluster --mode=script volume", "gfs1:/srv/gfs/leaving");
+        gfs1.ok(&format!("{volume} create v gfs1:/srv/gfs/staying {leaving} && {volume} start v"))?;
+        gfs1.ok(&format!("{volume} remove-brick v {leaving} start"))?;
+        let is_emptied = format!("{volume} remove-brick v {leaving} status | grep completed");
+        ensure!(wait::until(LIMIT, || gfs1.ok(&is_emptied).is_ok()), "the brick is not emptied");
+        // A removed brick serves for two more seconds.
+        gfs1.ok(&format!(
+            "{volume} remove-brick v {leaving} commit & while {volume} info v | grep leaving; do sleep 0.05; done; \
+             kill -KILL $(cat /run/mortar/mortard.pid); wait"
+        ))?;
+        cluster::start_daemon(gfs1)?;
+        let runs = |path: &str| gfs1.processes().iter().any(|(_, line)| line.contains(path));
+        ensure!(wait::until(LIMIT, || !runs("/srv/gfs/leaving")), "the removed brick runs on");
+        ensure!(runs("/srv/gfs/staying"), "the other brick was stopped too");
+        Ok(())
+    });
+}
+
+fn the_leader_dies_before_its_answer() -> Result<()> {
+    let lab = cluster::lab(3)?;
+    // `gfs1` founds the pool, and so leads it.
+    let [gfs1, gfs2, gfs3] = ["gfs1", "gfs2", "gfs3"].map(|name| lab.host(name));
+    gfs1.ok("gluster peer probe gfs2 && gluster peer probe gfs3")?;
+    // This leaves a connection to the leader, which the next request can use without hearing from it.
+    gfs2.ok("gluster volume create first gfs2:/srv/gfs/first")?;
+    let mut create = gfs2.spawn(
+        "nft 'table ip cut { chain in { type filter hook input priority 0; ip saddr gfs1 drop; }; }' && \
+         gluster volume create v gfs2:/srv/gfs/brick",
+    )?;
+    ensure!(wait::until(LIMIT, || gfs3.ok("gluster volume info v").is_ok()), "the volume is not created");
+    gfs1.kill_all();
+    ensure!(create.wait()?.success(), "a command that took effect has failed");
+    gfs2.ok("gluster volume start v").map(drop)
+}
+
+#[test]
+fn a_command_whose_answer_is_lost_with_the_leader_succeeds() {
+    let wanted = [&needs::LAB[..], &[Need::Program("nft", "nftables")]].concat();
+    if needs::met("a_command_whose_answer_is_lost_with_the_leader_succeeds", &wanted) {
+        cluster::must(the_leader_dies_before_its_answer());
+    }
+}
