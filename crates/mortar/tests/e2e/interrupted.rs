@@ -70,23 +70,22 @@ fn a_brick_that_was_to_stop_when_its_daemon_died_is_stopped_by_the_next_one() {
 fn the_leader_dies_before_its_answer() -> Result<()> {
     let lab = cluster::lab(3)?;
     // `gfs1` founds the pool, and so leads it.
-    let [gfs1, gfs2, gfs3] = ["gfs1", "gfs2", "gfs3"].map(|name| lab.host(name));
-    gfs1.ok("gluster peer probe gfs2 && gluster peer probe gfs3")?;
-    // This leaves a connection to the leader, which the next request can use without hearing from it.
-    gfs2.ok("gluster volume create first gfs2:/srv/gfs/first")?;
-    let mut create = gfs2.spawn(
-        "nft 'table ip cut { chain in { type filter hook input priority 0; ip saddr gfs1 drop; }; }' && \
-         gluster volume create v gfs2:/srv/gfs/brick",
-    )?;
-    ensure!(wait::until(LIMIT, || gfs3.ok("gluster volume info v").is_ok()), "the volume is not created");
-    gfs1.kill_all();
+    let (gfs1, gfs2) = (lab.host("gfs1"), lab.host("gfs2"));
+    gfs1.ok("gluster peer probe gfs2 && gluster peer probe gfs3 && gluster volume create first gfs3:/srv/gfs/first")?;
+    // With a slow disk the leader is the last to apply a command.
+    gfs1.ok("setsid -f strace -f -e trace=fdatasync -e inject=fdatasync:delay_exit=500000 \
+        -p $(cat /run/mortar/mortard.pid) >/run/calls 2>&1")?;
+    steps::soon(gfs1, "grep attached /run/calls")?;
+    let mut create = gfs2.spawn("gluster volume create v gfs2:/srv/gfs/brick")?;
+    ensure!(wait::until(LIMIT, || gfs2.ok("gluster volume info v").is_ok()), "the volume is not created");
+    gfs1.ok("kill -KILL $(cat /run/mortar/mortard.pid)")?;
     ensure!(create.wait()?.success(), "a command that took effect has failed");
     gfs2.ok("gluster volume start v").map(drop)
 }
 
 #[test]
 fn a_command_whose_answer_is_lost_with_the_leader_succeeds() {
-    let wanted = [&needs::LAB[..], &[Need::Program("nft", "nftables")]].concat();
+    let wanted = [&needs::LAB[..], &[Need::Program("strace", "strace")]].concat();
     if needs::met("a_command_whose_answer_is_lost_with_the_leader_succeeds", &wanted) {
         cluster::must(the_leader_dies_before_its_answer());
     }
