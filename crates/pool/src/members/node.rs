@@ -363,6 +363,13 @@ impl Node {
             return Error::new(ErrorKind::NoQuorum, self.without_log(&reason));
         }
         let (answering, voters) = self.answering();
+        if answering * 2 > voters {
+            let message = format!(
+                "The pool's leader does not answer, although {answering} of {voters} voting members do. Data is served \
+                 all the same. Check the links between the members, or use another member."
+            );
+            return Error::new(ErrorKind::NoQuorum, message);
+        }
         let verb = if answering == 1 { "answers" } else { "answer" };
         Error::new(
             ErrorKind::NoQuorum,

@@ -23,12 +23,12 @@ const MAJORITY_GRACE: Duration = Duration::from_millis(1500);
 /// A change fails if no leader has accepted it within this time, even though a majority answers.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// The hint of a failed change that may have reached the log.
+/// Ends the message of a failed change that may have reached the log. It is no hint, because `gluster` prints none.
 const IN_DOUBT: &str = "The change may still take effect. Look at the configuration before you repeat it.";
 
 /// Whether the change that has failed with this error may still take effect.
 pub(crate) fn is_in_doubt(error: &Error) -> bool {
-    error.hint.as_deref() == Some(IN_DOUBT)
+    error.message.ends_with(IN_DOUBT)
 }
 
 impl Node {
@@ -121,9 +121,9 @@ impl Node {
         // An attempt whose answer was lost may have been committed, and may be the reason for the refusal.
         let patience = if is_refused { APPLY_TIMEOUT } else { Duration::ZERO };
         drop(tokio::time::timeout(patience, view.wait_for(|view| view.result_of(&command, before).is_some())).await);
-        self.view()
-            .result_of(&command, before)
-            .ok_or_else(|| if is_refused { error } else { error.with_hint(IN_DOUBT) })
+        self.view().result_of(&command, before).ok_or_else(|| {
+            if is_refused { error } else { Error::new(error.kind, format!("{} {IN_DOUBT}", error.message)) }
+        })
     }
 
     /// Gives the command to the leader, which may be this node, until one answers. Counts the `attempts`.
