@@ -108,7 +108,8 @@ impl Node {
     /// Commits a command without checking the pool's version.
     async fn propose_as_it_is(&self, command: Command) -> Result<(u64, Applied), Error> {
         let (mut view, before, mut attempts) = (self.watch_view(), self.view().applied_index, 0);
-        let error = match self.attempt(&command, &mut attempts).await {
+        // Boxed, or the callers' futures nest deeper than the compiler allows.
+        let error = match Box::pin(self.attempt(&command, &mut attempts)).await {
             Ok(done) => return Ok(done),
             // A fence counts only as it is now, and its client must not wait.
             Err(error) if attempts == 0 || matches!(command, Command::Fence { .. }) => return Err(error),
