@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use crate::kernel::abi::{self, init_flags as f};
-use crate::kernel::request::{Cursor, Header, header};
+use crate::kernel::parse::{Cursor, header};
+use crate::kernel::request::Header;
 
 /// What the kernel offers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,6 +7,7 @@
 pub mod abi;
 pub mod device;
 pub mod init;
+mod parse;
 pub(crate) mod release;
 pub mod reply;
 pub mod request;

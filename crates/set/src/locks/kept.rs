@@ -9,6 +9,7 @@
 //! taken is remembered. An operation holds locks only while it runs, and takes several in the order of their gfids, so clients
 //! do not wait for each other in a circle.
 
+mod grant;
 mod name_lock;
 mod taking;
 
@@ -16,16 +17,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mortar_types::{Belief, ChildSet, Errno, Gfid, LkOwner, Outcome, SubvolMap};
+use mortar_types::{Belief, ChildSet, Errno, Outcome};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::contention::Contention;
-use super::{LockCall, Locked, Locker, Target};
+use super::{Locker, Target};
 use crate::Scheme;
 use crate::children::Children;
 use crate::fds::OpenFd;
+pub use grant::{Grant, Refused};
 pub use name_lock::{NameLock, OwnLock};
 
 /// Locks kept at most. Beyond that, each is given back after its operation. A brick holds as many for this client.
@@ -47,81 +49,6 @@ impl LockKind {
             Self::Metadata => Target::Metadata,
             Self::Entry => Target::Entry(None),
         }
-    }
-}
-
-/// A lock as granted.
-pub struct Grant<S: Scheme> {
-    pub call: LockCall<S>,
-    /// The epoch in which each child was asked. In a later one the child no longer has the lock.
-    asked: SubvolMap<Option<u64>>,
-    granted: ChildSet,
-    refused: Refused,
-    pub taken_at: Instant,
-    pub work: S::Work,
-}
-
-/// Why some children refused a lock.
-#[derive(Clone, Default)]
-pub struct Refused {
-    errno: Option<Errno>,
-    /// The children that no longer have the inode.
-    gone: ChildSet,
-}
-
-impl Refused {
-    fn of(locked: &Locked) -> Self {
-        Self { errno: locked.errno, gone: locked.gone }
-    }
-}
-
-impl<S: Scheme> Grant<S> {
-    pub fn new(
-        call: LockCall<S>,
-        asked: SubvolMap<Option<u64>>,
-        granted: ChildSet,
-        refused: Refused,
-        work: S::Work,
-    ) -> Self {
-        Self { call, asked, granted, refused, taken_at: Instant::now(), work }
-    }
-
-    /// The children on which the lock still holds.
-    pub fn valid(&self, children: &Children) -> ChildSet {
-        still_locked(children, self.granted, &self.asked)
-    }
-
-    /// The children that are up and have taken the lock back. A dirty mark must not be lowered there: a heal may have
-    /// cleared it, and another client may have raised its own.
-    pub fn revoked(&self, children: &Children) -> ChildSet {
-        self.granted.and(children.up()).minus(self.valid(children))
-    }
-
-    /// Whether the lock can serve another operation: every child that is up was asked for it, some child still holds
-    /// it, and it is not too old.
-    fn is_fresh(&self, children: &Children, age_max: Duration) -> bool {
-        let asked_all = children.ids().all(|id| !children.is_up(id) || self.asked[id] == Some(children.lock_epoch(id)));
-        asked_all && !self.valid(children).is_empty() && self.taken_at.elapsed() < age_max
-    }
-
-    /// Why some children refused the lock.
-    pub const fn refused(&self) -> Option<Errno> {
-        self.refused.errno
-    }
-
-    /// Those of `missed` that should have had the change: all but the children that lack the inode. There, either
-    /// another client is removing the inode, or the brick missed its creation and is already accused of that.
-    pub fn to_blame(&self, missed: ChildSet) -> ChildSet {
-        missed.minus(self.refused.gone)
-    }
-
-    /// The children that lacked the inode when it was locked or marked.
-    pub fn gone(&self) -> ChildSet {
-        self.refused.gone.or(S::gone(&self.work))
-    }
-
-    pub fn fd(&self) -> Option<&Arc<OpenFd<S>>> {
-        self.call.fd.as_ref()
     }
 }
 
@@ -525,39 +452,6 @@ impl<S: Scheme> KeptLocks<S> {
         }
     }
 
-    /// Locks a name (`None`: all names) of a directory for one operation, which uses `owner` for all of its names. `first`: the lock
-    /// that the operation already has in the directory. The second name is locked on the same children only: on a child that
-    /// was away, another client may hold it and wait for the first name elsewhere.
-    pub async fn hold_name(
-        self: &Arc<Self>,
-        inode: &Arc<S::Inode>,
-        name: Option<bytes::Bytes>,
-        owner: &LkOwner,
-        first: Option<&NameLock<S>>,
-    ) -> Outcome<NameLock<S>> {
-        if let HoldOutcome::Hold(hold) = self.hold(inode, LockKind::Entry, None).await? {
-            return Ok(NameLock::Kept(hold));
-        }
-        let call = LockCall { gfid: S::gfid(inode), target: Target::Entry(name), owner: owner.clone(), fd: None };
-        let among = match first {
-            Some(first @ NameLock::Own(_)) => first.valid(),
-            _ => self.children.everybody(),
-        };
-        if first.is_some() && !self.children.up().minus(among).is_empty() {
-            cov_mark::hit!(second_name_is_not_locked_on_a_returned_brick);
-        }
-        self.lock_once(call, among).await.map(NameLock::Own)
-    }
-
-    /// Takes the lock that keeps other clients from moving directories to other parents. Without it, two clients could
-    /// move two directories into each other, each starting on a different brick. GlusterFS's clients do not take this
-    /// lock.
-    pub async fn hold_directory_moves(self: &Arc<Self>) -> Outcome<OwnLock<S>> {
-        let owner = self.locker.new_owner();
-        let call = LockCall { gfid: Gfid::ROOT, target: Target::DirectoryMove, owner, fd: None };
-        self.lock_once(call, self.children.everybody()).await
-    }
-
     /// Like [`Self::hold`], for data and metadata locks, which are never refused for contention.
     pub async fn hold_inode(
         self: &Arc<Self>,
@@ -570,11 +464,6 @@ impl<S: Scheme> KeptLocks<S> {
             HoldOutcome::Contended => Err(Errno::EAGAIN.into()),
         }
     }
-}
-
-/// The children that granted a lock and have not been lost since they were asked.
-fn still_locked(children: &Children, granted: ChildSet, asked: &SubvolMap<Option<u64>>) -> ChildSet {
-    granted.filter(|id| children.is_up(id) && asked[id] == Some(children.lock_epoch(id)))
 }
 
 fn refuse_revoked(revoked: ChildSet) -> Outcome<()> {

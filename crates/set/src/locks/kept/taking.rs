@@ -21,11 +21,11 @@ impl<S: Scheme> KeptLocks<S> {
         loop {
             let Some(grant) = self.take_once(inode, kind, fd).await? else { return Ok(None) };
             let lacking = grant.to_blame(self.children.everybody().minus(grant.valid(&self.children)));
-            if self.is_enough(lacking, grant.refused.errno) {
+            if self.is_enough(lacking, grant.refused()) {
                 return Ok(Some(grant));
             }
             self.unlock(inode, kind, &grant).await;
-            self.before_another_try(grant.refused.errno).await?;
+            self.before_another_try(grant.refused()).await?;
         }
     }
 
