@@ -30,11 +30,14 @@ pub struct Error {
     /// What to do next; shown by `mortar`, not by `gluster`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
+    /// The change may have reached the pool's log all the same. Only the daemon that proposed it knows that.
+    #[serde(skip)]
+    pub is_in_doubt: bool,
 }
 
 impl Error {
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), hint: None }
+        Self { kind, message: message.into(), hint: None, is_in_doubt: false }
     }
 
     /// A failure inside the daemon, in the words of its cause.

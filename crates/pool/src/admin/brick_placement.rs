@@ -228,7 +228,7 @@ impl BrickSetup {
 
     /// Undoes [`Self::make`] after a command has failed, unless the bricks may yet join the volume.
     pub(super) async fn undo_after(&self, error: &Error, node: &Node, made: Vec<(Uuid, Vec<UndoRecord>)>) {
-        if !crate::members::proposals::is_in_doubt(error) {
+        if !error.is_in_doubt {
             self.undo(node, made).await;
         }
     }

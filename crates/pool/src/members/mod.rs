@@ -25,7 +25,7 @@ pub(crate) mod keys;
 pub(crate) mod membership;
 pub(crate) mod node;
 pub(crate) mod peers;
-pub(crate) mod proposals;
+mod proposals;
 pub(crate) mod raft;
 pub(crate) mod resolve;
 pub(crate) mod tls;

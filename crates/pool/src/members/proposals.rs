@@ -26,9 +26,9 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
 /// Ends the message of a failed change that may have reached the log. It is no hint, because `gluster` prints none.
 const IN_DOUBT: &str = "The change may still take effect. Look at the configuration before you repeat it.";
 
-/// Whether the change that has failed with this error may still take effect.
-pub(crate) fn is_in_doubt(error: &Error) -> bool {
-    error.message.ends_with(IN_DOUBT)
+fn in_doubt(error: &Error) -> Error {
+    let message = format!("{}. {IN_DOUBT}", error.message.trim_end_matches('.'));
+    Error { is_in_doubt: true, ..Error::new(error.kind, message) }
 }
 
 impl Node {
@@ -122,9 +122,8 @@ impl Node {
         // An attempt whose answer was lost may have been committed, and may be the reason for the refusal.
         let patience = if is_refused { APPLY_TIMEOUT } else { Duration::ZERO };
         drop(tokio::time::timeout(patience, view.wait_for(|view| view.result_of(&command, before).is_some())).await);
-        self.view().result_of(&command, before).ok_or_else(|| {
-            if is_refused { error } else { Error::new(error.kind, format!("{} {IN_DOUBT}", error.message)) }
-        })
+        // This node may apply that attempt later still, or get it in a snapshot.
+        self.view().result_of(&command, before).ok_or_else(|| in_doubt(&error))
     }
 
     /// Gives the command to the leader, which may be this node, until one answers. Counts the `attempts`.
