@@ -131,6 +131,13 @@ pub(super) async fn name_stays(
         || matches!(on_source, NameOnChild::Present { gfid: there, .. } if there == gfid))
 }
 
+/// Whether the name that an inode has on `child` leads to another inode on some copy.
+pub(super) async fn has_rival(session: &Session<'_>, child: SubvolId, gfid: Gfid) -> Result<bool, Error> {
+    let Some((dir, name)) = session.place(child, gfid).await? else { return Ok(false) };
+    let is_rival = |seen: &NameOnChild| matches!(seen, NameOnChild::Present { gfid: other, .. } if *other != gfid);
+    Ok(seen(session, dir, &name).await.iter().any(|(_, seen)| is_rival(seen)))
+}
+
 /// The state of an inode that some copies may lack. Fails if a copy does not answer.
 async fn look_where_it_is(session: &Session<'_>, gfid: Gfid) -> Result<CopyStates, Error> {
     let looks = session.look(gfid).await;

@@ -46,6 +46,13 @@ pub(super) enum Decided {
     Left(NameOutcome),
 }
 
+impl Decided {
+    fn awaits_absent_brick(sinks: ChildSet) -> Self {
+        let failures = sinks.iter().map(|sink| (sink, Error::NotAllUp)).collect();
+        Self::Left(NameOutcome { failures, ..NameOutcome::default() })
+    }
+}
+
 /// The result of the heal of one name.
 #[derive(Default)]
 pub(super) struct NameOutcome {
@@ -97,14 +104,12 @@ impl NameHeal<'_> {
         };
         if !self.session.is_complete() && plan.from.is_some_and(|from| self.session.set.is_arbiter(from)) {
             // An absent brick may have the contents, or know that the file is gone.
-            let failures = plan.create.or(plan.assign).iter().map(|sink| (sink, Error::NotAllUp)).collect();
-            return Ok(Decided::Left(NameOutcome { failures, ..NameOutcome::default() }));
+            return Ok(Decided::awaits_absent_brick(plan.create.or(plan.assign)));
         }
         let plan = match last_name::kept(self.session, self.dir, &plan, found, unfinished).await? {
             Some(_) if !self.session.is_complete() => {
                 // An absent brick may have seen the file's removal, or have its new name.
-                let failures = plan.delete.iter().map(|sink| (sink, Error::NotAllUp)).collect();
-                return Ok(Decided::Left(NameOutcome { failures, ..NameOutcome::default() }));
+                return Ok(Decided::awaits_absent_brick(plan.delete));
             }
             Some(kept) => {
                 cov_mark::hit!(heal_keeps_a_last_name);
@@ -113,7 +118,10 @@ impl NameHeal<'_> {
             None => plan,
         };
         let plan = self.without_lost_contents(plan, &found.seen).await?;
-        let plan = self.without_former_name(plan, found).await?;
+        let lacking = plan.create;
+        let Some(plan) = self.without_former_name(plan, found).await? else {
+            return Ok(Decided::awaits_absent_brick(lacking));
+        };
         let plan = self.without_removed_inode(plan, &found.seen).await;
         Ok(if plan.is_nothing() { Decided::Right } else { Decided::Heal(plan) })
     }
@@ -134,20 +142,25 @@ impl NameHeal<'_> {
     /// The removal of a name that a merge must not bring back. If each copy in turn has missed changes of the directory,
     /// its marks tell nothing. The indexes still do: a quorum has changed this very name, and lacks it.
     async fn proven_removal(&self, found: &NameOnCopies) -> Result<Option<NamePlan>, Error> {
-        let Some(removal) = removal_by_quorum(self.direction, self.outvoted, &found.seen) else { return Ok(None) };
+        let Some(mut removal) = removal_by_quorum(self.direction, self.outvoted, &found.seen) else { return Ok(None) };
         let (session, all) = (self.session, self.session.set.all());
         let lacking = all.minus(removal.delete);
         let is_majority = lacking.len() * 2 > all.len();
         for holder in removal.delete.iter() {
             if let NameOnChild::Present { gfid, kind: FileType::Directory } = found.seen[holder] {
-                // A majority that has removed it found it empty, so no acknowledged name is left in it.
-                if !is_majority || !self.is_removed_on(lacking, gfid).await {
+                if !is_majority {
                     return Ok(None);
                 }
-                cov_mark::hit!(tombstones_prove_a_removed_directory);
+                // A majority that has removed it found it empty, so no acknowledged name is left in it.
+                if self.is_removed_on(lacking, gfid).await {
+                    cov_mark::hit!(tombstones_prove_a_removed_directory);
+                } else {
+                    // A brick forgets its tombstones when it restarts. The name goes, and any contents stay.
+                    removal.settles = true;
+                }
             }
         }
-        if self.outvoted != all {
+        if self.outvoted != all && !removal.settles {
             return Ok(Some(removal));
         }
         if !is_majority {
@@ -170,6 +183,9 @@ impl NameHeal<'_> {
             }
         }
         cov_mark::hit!(indexes_prove_a_removal);
+        if removal.settles {
+            cov_mark::hit!(indexes_prove_a_removed_directory);
+        }
         Ok(Some(removal))
     }
 
@@ -190,12 +206,13 @@ impl NameHeal<'_> {
     /// Changes the plan to a removal if this is the file's former name. A power cut of all copies can undo a rename on
     /// some of them. The file then has its old name there and its new name on the others, and keeps the new one.
     /// A name that another heal has parked, or is going to remove, is no new name.
-    async fn without_former_name(&self, plan: NamePlan, found: &NameOnCopies) -> Result<NamePlan, Error> {
+    /// `None`: the new name is disputed, and only the heal with an absent brick will decide which inode gets it.
+    async fn without_former_name(&self, plan: NamePlan, found: &NameOnCopies) -> Result<Option<NamePlan>, Error> {
         let all = self.session.there;
         let model = plan.from.and_then(|from| found.inodes[from].as_ref()).map(|inode| inode.stat);
-        let Some(model) = model.filter(|stat| !stat.is_dir() && stat.nlink == 1) else { return Ok(plan) };
+        let Some(model) = model.filter(|stat| !stat.is_dir() && stat.nlink == 1) else { return Ok(Some(plan)) };
         if !self.direction.is_among_equals(all) || !plan.delete.is_empty() || !plan.assign.is_empty() {
-            return Ok(plan);
+            return Ok(Some(plan));
         }
         // An interrupted rename may leave equal times. Then the heals of both names choose that of the first copy.
         let loses_tie = all.iter().next().is_some_and(|first| plan.create[first]);
@@ -207,20 +224,24 @@ impl NameHeal<'_> {
                 continue;
             };
             if there.nlink != 1 || there.ctime < model.ctime || (there.ctime == model.ctime && !loses_tie) {
-                return Ok(plan);
+                return Ok(Some(plan));
             }
             if !last_name::name_stays(self.session, child, model.gfid, |_| false).await? {
                 cov_mark::hit!(name_that_will_go_is_no_new_name);
-                return Ok(plan);
+                return Ok(Some(plan));
+            }
+            if !self.session.is_complete() && last_name::has_rival(self.session, child, model.gfid).await? {
+                cov_mark::hit!(former_name_stays_while_the_new_one_is_disputed);
+                return Ok(None);
             }
         }
         if renamed.is_empty() {
-            return Ok(plan);
+            return Ok(Some(plan));
         }
         if renamed != plan.create {
             cov_mark::hit!(former_name_goes_although_a_copy_lacks_the_file);
         }
-        Ok(NamePlan { delete: all.minus(plan.create), ..NamePlan::default() })
+        Ok(Some(NamePlan { delete: all.minus(plan.create), ..NamePlan::default() }))
     }
 
     /// Changes the plan to a removal if the other copies have removed the inode, under a name from before a rename that

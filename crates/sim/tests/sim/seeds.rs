@@ -291,3 +291,17 @@ fn a_rename_out_of_a_removed_directory_does_not_split_the_other_one() {
     cov_mark::check!(rename_is_not_left_to_a_stale_copy);
     check_found(Scenario::Replicate2, &[25], "kill,partition");
 }
+
+/// Each copy in turn misses changes of the parent, and a brick that has removed the directory restarts before the heal.
+#[test]
+fn a_removed_directory_stays_away_although_its_tombstone_is_forgotten() {
+    cov_mark::check!(indexes_prove_a_removed_directory);
+    check_found(Scenario::Replicate3, &[3_101_292, 3_103_112, 3_105_969, 3_110_724], "kill,partition,disk,spikes");
+}
+
+/// A rename over another file reaches one copy, and the heal begins while a brick is away.
+#[test]
+fn a_heal_does_not_take_a_files_old_name_before_it_has_the_new_one() {
+    cov_mark::check!(former_name_stays_while_the_new_one_is_disputed);
+    check_found(Scenario::Replicate3, &[3_107_845], "kill,partition,disk,spikes");
+}
