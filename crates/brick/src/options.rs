@@ -84,11 +84,12 @@ impl BrickOptions {
     pub fn from_volfile(volfile: &Volfile, node_uuid: Option<Gfid>) -> Result<Self, OptionsError> {
         let server = Layer::need(volfile, "protocol/server")?;
         let name = server.0.subvolumes.first().ok_or_else(|| server.missing("subvolumes"))?.clone();
+        let store = store_options(volfile, node_uuid)?;
         Ok(Self {
-            store: store_options(volfile, node_uuid)?,
             is_arbiter: Layer::find(volfile, "features/arbiter").is_some(),
             locks: locks_options(volfile)?,
-            upcall: upcall_options(volfile)?,
+            upcall: upcall::UpcallOptions { is_replica: store.lists_changed_dirs, ..upcall_options(volfile)? },
+            store,
             server: server_options(volfile, &server, &name)?,
             name,
         })

@@ -62,6 +62,10 @@ pub(crate) fn play<'a>(cluster: &'a Cluster, plan: &Plan, resting: &mut Option<C
     clock::sleep(CALM);
     outcome.check("work", crew.stop());
     outcome.check("heal", cluster.await_whole(settings.patience()));
+    if outcome.faults.is_empty() && plan.blows.iter().any(|blow| blow.event.harm == Harm::Mount) {
+        // The audit's lookups would heal what the bricks have failed to mark for a dead mount.
+        compare_bricks(cluster, plan, &mut outcome);
+    }
     outcome.check("audit", audit(cluster, &mut crew, resting.as_mut()));
 
     let terms = if settings.safety_only {
@@ -145,17 +149,12 @@ fn compare_bricks(cluster: &Cluster, plan: &Plan, outcome: &mut Outcome) {
     if plan.setup.layout.copies() == 1 {
         return;
     }
-    let mut may_be_unmarked = plan.blows.iter().any(|blow| blow.event.harm == Harm::Mount);
     let mut differences = Vec::new();
     // The bricks are read while they run, so only a difference that stays counts.
     let compared = insist(cluster.settings.patience() / 4, || {
         differences.clear();
         for set in cluster.sets()? {
             differences.extend(judge::bricks::judge(&cluster.contents(&set)?));
-        }
-        if !differences.is_empty() && std::mem::take(&mut may_be_unmarked) {
-            // "Unsynced names" in docs/semantics.md: a client that dies may leave a name on one brick, without a mark.
-            cluster.volume("heal", "full")?;
         }
         ensure!(differences.is_empty(), "the copies differ");
         Ok(())

@@ -56,6 +56,14 @@ impl<K: Hash + Eq, V: Clone, const GENERATION: usize> RecentMap<K, V, GENERATION
         generations.young.remove(key);
         generations.old.remove(key);
     }
+
+    /// Removes the entries whose keys match, and returns them in any order.
+    pub fn take_if(&self, matches: impl Fn(&K) -> bool) -> Vec<(K, V)> {
+        let Generations { young, old } = &mut *self.generations.lock();
+        let mut taken: HashMap<K, V> = old.extract_if(|key, _| matches(key)).collect();
+        taken.extend(young.extract_if(|key, _| matches(key)));
+        taken.into_iter().collect()
+    }
 }
 
 /// A [`RecentMap`] whose keys are names in directories.
@@ -106,6 +114,14 @@ mod tests {
         }
         let generations = map.generations.lock();
         assert!(generations.young.len() + generations.old.len() <= 20);
+    }
+
+    #[test]
+    fn of_a_key_in_both_generations_the_later_value_is_taken() {
+        let map = RecentMap::<u8, &str, 2>::default();
+        [(1, "early"), (2, "other"), (1, "late")].into_iter().for_each(|(key, value)| map.insert(key, value));
+        assert_eq!(map.take_if(|key| *key == 1), [(1, "late")]);
+        assert_eq!((map.get(&1), map.get(&2)), (None, Some("other")));
     }
 
     #[test]

@@ -351,7 +351,7 @@ impl SetLayer for Replicate {
     }
 
     async fn hand_over(&self) {
-        self.dispatch.data.unsynced.hand_over().await;
+        self.dispatch.data.unsynced.leave().await;
     }
 
     fn uses(&self, brick: SubvolId) -> bool {

@@ -156,6 +156,7 @@ impl Brick {
                 inodes_max: PROMISES_MAX,
                 alone_after: ALONE_AFTER,
                 apart_after: APART_AFTER,
+                is_replica: self.lists_changed_dirs,
                 ..upcall::UpcallOptions::default()
             };
             let promises = PromiseLayer::new(&locks, Arc::clone(&self.disk) as _, options);

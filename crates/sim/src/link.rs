@@ -32,6 +32,8 @@ const SUSPECT_MS: u64 = 1_000;
 const TICKS: u64 = 8;
 /// After this time a brick ends the connection of a host that acknowledges nothing (`mortar_brick`'s `SILENT_AT_MOST`).
 const SILENT_MS_MAX: u64 = 5_000;
+/// A brick notices within this time that a silent connection was given up.
+pub(crate) const NOTICED_WITHIN_MS: u64 = 6_000;
 
 /// How a link behaves.
 #[derive(Clone, Copy, Debug)]
@@ -244,7 +246,7 @@ impl Link {
         let Some(session) = session else { return };
         // The brick notices immediately, or through its own keepalive if the network is silent.
         let wait = match (silent, is_frozen) {
-            (true, _) => self.state.lock().rng.between(200, 6_000),
+            (true, _) => self.state.lock().rng.between(200, NOTICED_WITHIN_MS),
             (false, true) => self.state.lock().rng.between(1, 50),
             (false, false) => 1,
         };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mortar_brick::upcall::LOST_AFTER;
 use mortar_fakes::disk::{Node, Tree};
 use mortar_fakes::rng::Rng;
 use mortar_heal::sweep::{self, Progress};
@@ -19,8 +20,8 @@ use mortar_volume::pace::Slots;
 
 use crate::actor::numbers;
 use crate::brick::Brick;
-use crate::link::{Link, LinkHandle};
-use crate::scenario::Scenario;
+use crate::link::{Link, LinkHandle, NOTICED_WITHIN_MS};
+use crate::scenario::{Scenario, Setup};
 
 const HEAL_ROUNDS_MAX: usize = 30;
 pub(crate) const VOLUME_ID: [u8; 16] = [0x42; 16];
@@ -130,6 +131,18 @@ pub(crate) async fn heal_now_and_then(set: Arc<ReplicaSet>, mut rng: Rng, over: 
         // What cannot be healed now is tried again.
         drop(sweep::index_sweep(&*set, ChildSet::all(set.children.len()), &progress).await);
     }
+}
+
+/// Whether copies may differ without a mark, which takes more than two events. If a client has died, waits until the
+/// bricks have marked its changes.
+pub(crate) async fn may_have_gaps(setup: &Setup, has_dead_client: bool) -> bool {
+    if has_dead_client {
+        tokio::time::sleep(Duration::from_millis(NOTICED_WITHIN_MS) + LOST_AFTER).await;
+    }
+    let Setup { faults, scenario, unlisted, .. } = setup;
+    // A brick that restarts forgets what it would have marked.
+    let leaves_no_marks = has_dead_client && (*unlisted || faults.is_any());
+    faults.pair.is_none() && (faults.power_cut || faults.blackout && scenario.sets() > 1 || leaves_no_marks)
 }
 
 /// Heals until the indexes of `bricks` are empty. `has_gaps`: copies may differ without a mark that says so.

@@ -22,7 +22,7 @@ use crate::kernel::Kernel;
 use crate::lead::Lead;
 use crate::link::{Link, LinkHandle, LinkOptions};
 use crate::net::Net;
-use crate::replicas::{Replicas, handles, heal_now_and_then, heal_to_the_end};
+use crate::replicas::{Replicas, handles, heal_now_and_then, heal_to_the_end, may_have_gaps};
 use crate::scenario::{FAULTS_MS, FaultSet, RECOVERY_MS, Scenario, Setup};
 use crate::trace::Trace;
 use crate::{growth, sets};
@@ -268,9 +268,7 @@ impl Play {
         // process that ends.
         over.store(true, Ordering::Relaxed);
         healing.await.map_err(|error| format!("panic: a heal did not come to its end: {error}"))?;
-        // What a client was doing when it died may be on one brick only, without a mark. After a blackout alone, the
-        // indexes must name every difference.
-        let has_gaps = self.setup.faults.power_cut || self.links.iter().flatten().any(|link| link.has_ended());
+        let has_gaps = may_have_gaps(&self.setup, self.links.iter().flatten().any(|link| link.has_ended())).await;
         heal_to_the_end(&self.heal_set, &self.bricks, has_gaps).await?;
         let trees: Vec<Tree> = self.bricks.iter().map(|brick| brick.disk.tree()).collect();
         self.replicas.compare(&self.heal_set, &trees)?;

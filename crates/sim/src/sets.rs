@@ -41,7 +41,7 @@ use crate::link::{Link, LinkOptions};
 use crate::managed::{MOVING, ManagedVolume, VolumeAdmin};
 use crate::net::Net;
 use crate::pair::Event;
-use crate::replicas::{Replicas, handles, heal_now_and_then, heal_to_the_end};
+use crate::replicas::{Replicas, handles, heal_now_and_then, heal_to_the_end, may_have_gaps};
 use crate::rules::{Host, Rule, Together};
 use crate::scenario::{FAULTS_MS, RECOVERY_MS, Scenario, Setup};
 use crate::trace::Trace;
@@ -427,7 +427,7 @@ impl SetsPlay {
         for lead in self.bricks.iter().filter_map(|brick| brick.lead()) {
             lead.quiesce().await;
         }
-        let has_gaps = self.setup.faults.cuts_power() || clients.iter().any(SetsClient::is_dead);
+        let has_gaps = may_have_gaps(&self.setup, clients.iter().any(SetsClient::is_dead)).await;
         for healer in healers {
             heal_to_the_end(&healer.set, &healer.bricks, has_gaps).await?;
             let trees: Vec<Tree> = healer.bricks.iter().map(|brick| brick.disk.tree()).collect();

@@ -7,6 +7,10 @@ use std::time::Duration;
 /// defaults for that (`commit=`, `xfssyncd_centisecs`, `vm.dirty_expire_centisecs`).
 pub const COMMITTED_AFTER: Duration = Duration::from_secs(60);
 
+/// A mount accuses a brick of its unsynced changes when the brick has been away for this long. One whose process is only
+/// restarted is back sooner, and needs no heal.
+pub const HANDED_OVER_AFTER: Duration = Duration::from_secs(30);
+
 /// The interval between reports of a backlog, and the time that one may take to arrive.
 pub const BACKLOG_REPORT_EVERY: Duration = Duration::from_secs(10);
 

@@ -108,6 +108,8 @@ pub const IPC_BRICKS_DIGEST: i32 = 0x6d6f_000c;
 pub const ROSTER: &str = "mortar.roster";
 /// IPC's `op` by which a client tells the [`ROSTER`] of a new graph that keeps the connection.
 pub const IPC_ROSTER: i32 = 0x6d6f_000d;
+/// IPC's `op` by which a mount that ends says that each of its changes is synced on all copies, or marked.
+pub const IPC_HANDED_OVER: i32 = 0x6d6f_000e;
 /// IPC's `op` by which a client passes [`crate::Upcall::Silent`] on to all bricks, and the key of the process's id.
 pub const IPC_SILENT: i32 = 0x6d6f_0007;
 pub const SILENT: &str = "mortar.silent";

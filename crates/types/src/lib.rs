@@ -27,7 +27,7 @@ pub mod subvol;
 
 pub use abilities::{Abilities, DiskSession};
 pub use along::{Along, DoneAlong, FirstContents, ThenSync};
-pub use backlog::{BACKLOG_REPORT_EVERY, Backlog, COMMITTED_AFTER};
+pub use backlog::{BACKLOG_REPORT_EVERY, Backlog, COMMITTED_AFTER, HANDED_OVER_AFTER};
 pub use belief::{Belief, LockTerm, Moment};
 pub use child_set::ChildSet;
 pub use context::{ClientId, Context, LkOwner, Pid, TimeFlags, TraceId};

@@ -25,6 +25,7 @@
 //! telling        sends recalls and waits for their answers (recalls is the table of unanswered ones)
 //! sole, claims   the only client of the brick; the only client of an inode
 //! evictions      clients that are silent or away, and the changes that they may no longer make
+//! lost_mounts    marks the last changes of a mount that is gone
 //! orphans        changes that are still running when their client is given up
 //! moved_files    tells mounts that an open file has moved to another subvolume
 //! removed_files  asks the store to keep removed files that a client may still open
@@ -34,6 +35,7 @@
 mod claims;
 mod effects;
 mod evictions;
+mod lost_mounts;
 mod memory;
 mod moved_files;
 mod orphans;
@@ -53,6 +55,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use mortar_logic::changes::{Changes, Watch};
 use mortar_logic::locks::MountId;
+use mortar_logic::replicate::recent_changes::RecentChanges;
 use mortar_rpc::unbroken::Unbroken;
 use mortar_types::fop::{AckReply, LockType, Lookup};
 use mortar_types::{
@@ -67,6 +70,7 @@ use crate::store::HoldsFiles;
 use claims::Claims;
 use effects::{Effect, Effects};
 use evictions::{ClientEviction, Evictions};
+pub use lost_mounts::LOST_AFTER;
 use memory::{Interest, ViewerTable};
 use orphans::Orphans;
 use recalls::{RecallId, Recalls};
@@ -111,6 +115,8 @@ pub struct UpcallOptions {
     pub alone_after: Duration,
     /// A client may claim an inode when no other client has looked at it for this long.
     pub apart_after: Duration,
+    /// The brick has other copies, which a lost mount may leave different.
+    pub is_replica: bool,
 }
 
 impl Default for UpcallOptions {
@@ -121,6 +127,7 @@ impl Default for UpcallOptions {
             inodes_max: 1 << 21,
             alone_after: ALONE_AFTER,
             apart_after: APART_AFTER,
+            is_replica: false,
         }
     }
 }
@@ -148,6 +155,8 @@ struct Client {
     promised: Option<Duration>,
     /// The id of the client's process, the same at every brick.
     process: Option<Arc<str>>,
+    /// The same as a number, if the process is one of Mortar's mounts or a lead.
+    mount: Option<MountId>,
     drops_missing: bool,
     /// `None` for healers and movers: they do everything under the locks that changes take as well.
     activity: Option<Arc<Activity>>,
@@ -199,6 +208,7 @@ pub struct PromiseLayer {
     evictions: Evictions,
     orphans: Orphans,
     tombstones: Tombstones,
+    recent: RecentChanges,
     changes: Arc<Changes>,
     started: Instant,
     /// This layer, for tasks that are spawned in the background.
@@ -218,6 +228,7 @@ impl PromiseLayer {
             clients: RwLock::new(BTreeMap::new()),
             recalls: Recalls::default(),
             tombstones: Tombstones::default(),
+            recent: RecentChanges::default(),
             sole: SoleClient::default(),
             claims: Claims::new(options.inodes_max.min(KEPT_MAX)),
             evictions: Evictions::default(),
@@ -244,9 +255,9 @@ impl PromiseLayer {
         let (touch, since) = self.evictions.connect(name, mount.is_some());
         let (drops_missing, touch) = (newcomer.drops_missing, Arc::new(touch));
         let (process, is_expendable) = (newcomer.process.clone(), newcomer.is_background && newcomer.answers_greetings);
-        self.clients
-            .write()
-            .insert(client, Client { sink, promised, process, drops_missing, activity, touch, is_expendable });
+        let mount = process.as_deref().filter(|_| newcomer.mount.is_some() && activity.is_some()).map(MountId::of);
+        let known = Client { sink, promised, process, mount, drops_missing, activity, touch, is_expendable };
+        self.clients.write().insert(client, known);
         since
     }
 
@@ -265,7 +276,10 @@ impl PromiseLayer {
     pub fn disconnect(&self, client: ClientId) {
         let known = self.clients.read().get(&client).cloned();
         if let Some(known) = known {
-            // This comes first: requests of other clients that no longer find this client continue without a recall.
+            if let Some(mount) = self.remembered_as(client) {
+                self.mark_changes_if_lost(mount);
+            }
+            // Before the removal: requests of other clients that no longer find this client continue without a recall.
             self.evictions.disconnect(&known.touch);
             self.clients.write().remove(&client);
             self.orphans.give_up(client);
@@ -303,12 +317,18 @@ impl PromiseLayer {
         }
         let effects = Effects::of(&request, victim);
         self.note(ctx.client, &effects.seen, Interest::Caches, believes).await;
+        let begun = (request.effect().is_change() || matches!(request, Request::Fsync(_)))
+            .then(|| self.recent.begin(self.remembered_as(by[1])?, &request, self.started.elapsed()))
+            .flatten();
         if effects.changes.is_empty() {
             return self.look(ctx, request, believes, is_at_work).await;
         }
         let moved = moved_files::leaving(ctx, &request);
         let buried = if Tombstones::concern(&request) { Box::pin(self.victim(&request)).await } else { None };
         let reply = self.pass(ctx, request).await?;
+        if let Some(begun) = begun {
+            self.recent.end(begun, &reply, self.started.elapsed());
+        }
         self.tombstones.note_made(&reply);
         if let Some(gfid) = buried {
             Box::pin(self.tombstones.leave_if_gone(&*self.inner, gfid)).await;
@@ -485,6 +505,10 @@ impl Fops for PromiseLayer {
             Request::Ipc(ipc) if ipc.op == keys::IPC_SILENT => {
                 let process = ipc.xdata.as_ref().and_then(|xdata| xdata.get(keys::SILENT)?.as_bytes());
                 self.heed_report(Bytes::copy_from_slice(process.ok_or(Errno::EINVAL)?)).await;
+                Ok(AckReply { xdata: None }.into())
+            }
+            Request::Ipc(ipc) if ipc.op == keys::IPC_HANDED_OVER => {
+                self.forget_changes_of(ctx.client);
                 Ok(AckReply { xdata: None }.into())
             }
             // A client registers the xattrs that it caches. Changes of all xattrs are reported, so there is nothing to

@@ -10,6 +10,7 @@
 //! * [`read_child`]: which of those answers a read;
 //! * [`informed`]: which copies know what became of something;
 //! * [`lookup`]: what a lookup's replies add up to;
+//! * [`recent_changes`]: what a brick marks when a mount is lost;
 //! * [`refusal`]: a change of names that only copies did that should have refused it;
 //! * [`roster`]: the copies that a client with an old volfile passes by;
 //! * [`unsynced`]: which copies may have forgotten a change in a power cut;
@@ -26,6 +27,7 @@ pub mod outage;
 pub mod quorum;
 pub mod read_child;
 pub mod readable;
+pub mod recent_changes;
 pub mod reclaim;
 pub mod refusal;
 pub mod roster;

@@ -104,7 +104,7 @@ impl UnknownCopies {
 }
 
 /// Whether an xattrop has more than marks, such as the size of a sharded file.
-fn has_other_counters(request: &Request) -> bool {
+pub(super) fn has_other_counters(request: &Request) -> bool {
     let (Request::Xattrop(Xattrop { dict, .. }) | Request::Fxattrop(Fxattrop { dict, .. })) = request else {
         return false;
     };

@@ -12,10 +12,15 @@ use crate::steps;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Appends to a file in a directory that no brick lists as changed, and waits until the file has no dirty mark.
-fn with_an_unsynced_append() -> Result<Lab> {
+fn has_no_dirty_mark(lab: &Lab) -> bool {
+    let is_clean = |host| lab.host(host).ok("! ls /srv/gfs/brick/.glusterfs/indices/dirty | grep -v ^dirty").is_ok();
+    is_clean("gfs1") && is_clean("gfs2")
+}
+
+/// Has `writer` append to a file in a directory that no brick lists as changed, and waits until the file has no dirty mark.
+fn with_an_unsynced_append(writer: &str) -> Result<Lab> {
     let lab = cluster::imap0()?;
-    let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
+    let (gfs1, kolab, writer) = (lab.host("gfs1"), lab.host("kolab"), lab.host(writer));
     cluster::mount_spool(&lab)?;
     cluster::both_bricks_written(&lab)?;
     kolab.ok(&format!("mkdir {SPOOL}/d && echo old > {SPOOL}/d/log && umount {SPOOL}"))?;
@@ -23,16 +28,16 @@ fn with_an_unsynced_append() -> Result<Lab> {
     kolab.ok("mount -a -t glusterfs")?;
     cluster::both_bricks_written(&lab)?;
     cluster::healed(&lab, LIMIT)?;
-    kolab.ok(&format!("seq 5000 >> {SPOOL}/d/log && stat -f {SPOOL}"))?;
-    let is_clean = |host| lab.host(host).ok("! ls /srv/gfs/brick/.glusterfs/indices/dirty | grep -v ^dirty").is_ok();
-    ensure!(wait::until(LIMIT, || is_clean("gfs1") && is_clean("gfs2")), "a dirty mark stays");
+    writer.ok(&format!("mountpoint {SPOOL} || mount -t glusterfs gfs1:/imap0 {SPOOL}"))?;
+    writer.ok(&format!("seq 5000 >> {SPOOL}/d/log && stat -f {SPOOL}"))?;
+    ensure!(wait::until(LIMIT, || has_no_dirty_mark(&lab)), "a dirty mark stays");
     Ok(lab)
 }
 
 #[test]
 fn a_mount_that_ends_during_a_power_cut_has_the_brick_healed() {
     steps::run("a_mount_that_ends_during_a_power_cut_has_the_brick_healed", || {
-        let lab = with_an_unsynced_append()?;
+        let lab = with_an_unsynced_append("kolab")?;
         let (gfs2, kolab) = (lab.host("gfs2"), lab.host("kolab"));
         gfs2.cut_power()?;
         kolab.ok(&format!("umount {SPOOL}"))?;
@@ -41,6 +46,41 @@ fn a_mount_that_ends_during_a_power_cut_has_the_brick_healed() {
         cluster::start_daemon(gfs2)?;
         cluster::healed(&lab, LIMIT)?;
         gfs2.ok("(echo old; seq 5000) | cmp - /srv/gfs/brick/d/log").map(drop)
+    });
+}
+
+#[test]
+fn a_server_that_loses_power_with_its_own_mount_gets_that_mounts_last_changes_back() {
+    steps::run("a_server_that_loses_power_with_its_own_mount_gets_that_mounts_last_changes_back", || {
+        let lab = with_an_unsynced_append("gfs2")?;
+        let gfs2 = lab.host("gfs2");
+        gfs2.ok(&format!("chmod 600 {SPOOL}/d/log && mkdir {SPOOL}/d/new && stat -f {SPOOL}"))?;
+        gfs2.cut_power()?;
+        gfs2.restore_power()?;
+        cluster::start_daemon(gfs2)?;
+        let check = "cd /srv/gfs/brick/d && (echo old; seq 5000) | cmp - log && stat -c %a log | grep 600 && ls new";
+        // No client looks at the file, so only the other brick's marks can start its heal.
+        wait::until(LIMIT, || gfs2.ok(check).is_ok());
+        gfs2.ok(check)?;
+        cluster::healed(&lab, LIMIT)
+    });
+}
+
+#[test]
+fn only_a_mount_that_is_killed_leaves_marks() {
+    steps::run("only_a_mount_that_is_killed_leaves_marks", || {
+        let lab = with_an_unsynced_append("kolab")?;
+        let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
+        gfs1.ok("gluster volume heal imap0 disable")?;
+        kolab.ok(&format!("umount {SPOOL}"))?;
+        ensure!(wait::until(LIMIT, || kolab.processes().is_empty()), "the mount does not end");
+        kolab.ok(&format!("mount -a -t glusterfs && mkdir {SPOOL}/d/new && stat -f {SPOOL}"))?;
+        let pids: Vec<String> = kolab.processes().iter().map(|(pid, _)| pid.to_string()).collect();
+        kolab.ok(&format!("kill -KILL {}", pids.join(" ")))?;
+        let listed = || gfs1.ok("gluster volume heal imap0 info | grep ^/");
+        ensure!(wait::until(LIMIT, || listed().is_ok()), "the killed mount's directory is not listed");
+        ensure!(!listed()?.contains("log"), "the unmounted one's file is listed");
+        Ok(())
     });
 }
 

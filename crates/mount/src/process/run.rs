@@ -298,9 +298,7 @@ async fn quiesce(switch: &Switch) {
     let graph = switch.graph();
     let handed_over = futures::future::join_all(graph.sets().iter().map(|set| set.layer.hand_over()));
     if tokio::time::timeout(HAND_OVER_LIMIT, handed_over).await.is_err() {
-        tracing::warn!(
-            "the bricks have not synced the last changes; if one loses power now, run `volume heal VOLUME full`"
-        );
+        tracing::warn!("the bricks have not synced the last changes in time");
     }
 }
 

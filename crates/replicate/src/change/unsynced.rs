@@ -6,7 +6,7 @@
 //! names in it is away, the brick is accused immediately: this client may be gone when the brick returns.
 
 mod doubts;
-pub(crate) mod hand_over;
+mod hand_over;
 mod inherit;
 mod memory;
 mod places;

@@ -606,10 +606,12 @@ async fn a_copy_that_a_write_finds_shorter_is_accused_before_the_answer() {
 
 #[tokio::test(start_paused = true)]
 async fn an_absent_brick_is_accused_of_unsynced_changes_if_it_stays_away_or_the_client_ends() {
-    use crate::change::unsynced::hand_over::ACCUSED_AFTER;
-    for (away, ends, is_accused) in
-        [(ACCUSED_AFTER / 2, false, false), (ACCUSED_AFTER / 2, true, true), (ACCUSED_AFTER * 2, false, true)]
-    {
+    use mortar_types::HANDED_OVER_AFTER;
+    for (away, ends, is_accused) in [
+        (HANDED_OVER_AFTER / 2, false, false),
+        (HANDED_OVER_AFTER / 2, true, true),
+        (HANDED_OVER_AFTER * 2, false, true),
+    ] {
         let volume = Volume::new(2);
         let client = volume.client();
         client.write(client.file("a").await, 0, "text").await.unwrap();
@@ -620,7 +622,7 @@ async fn an_absent_brick_is_accused_of_unsynced_changes_if_it_stays_away_or_the_
             client.layer.hand_over().await;
         }
         volume.bricks[1].set_up(true);
-        tokio::time::sleep(ACCUSED_AFTER).await;
+        tokio::time::sleep(HANDED_OVER_AFTER).await;
         assert_eq!(volume.bricks[0].indexed_names(Gfid::ROOT) == ["a"], is_accused, "{away:?} {ends}");
         if is_accused {
             volume.bricks[0].lose_unsynced();

@@ -1,24 +1,21 @@
 //! Leaves the unsynced changes to the bricks, because this client may be gone when a power cut shows.
 
 use std::sync::Weak;
-use std::time::Duration;
 
 use futures::StreamExt as _;
 use mortar_logic::replicate::unsynced::Forgotten;
-use mortar_types::{ChildSet, Gfid, SubvolId};
+use mortar_types::fop::Ipc;
+use mortar_types::{ChildSet, Context, Gfid, HANDED_OVER_AFTER, SubvolId, keys};
 use tokio::time::Instant;
 
 use super::{MARKED_AT_ONCE, Unsynced};
-
-/// A brick whose process is only restarted is back sooner, and needs no heal.
-pub(crate) const ACCUSED_AFTER: Duration = Duration::from_secs(30);
 
 impl Unsynced {
     /// Hands over if the child, which was lost at `lost`, stays away.
     pub(super) fn hand_over_later(&self, id: SubvolId, lost: Instant) {
         let this = Weak::clone(&self.this);
         tokio::spawn(async move {
-            tokio::time::sleep_until(lost + ACCUSED_AFTER).await;
+            tokio::time::sleep_until(lost + HANDED_OVER_AFTER).await;
             if let Some(this) =
                 this.upgrade().filter(|this| this.memory.state.lock().disks.lost.get(&id) == Some(&lost))
             {
@@ -27,32 +24,46 @@ impl Unsynced {
         });
     }
 
+    /// Hands over for the last time. Unless that succeeds, the bricks take this client for lost and mark its changes.
+    pub(crate) async fn leave(&self) {
+        if self.hand_over().await && !self.has_doubts() && !self.owes_accusations() {
+            // GlusterFS's bricks would log the request as an error.
+            let told = self.children.up().filter(|id| self.children.get(id).abilities().compounds);
+            let request = Ipc { op: keys::IPC_HANDED_OVER, xdata: None }.into();
+            self.children.broadcast(&Context::default(), told, &request).await;
+        }
+    }
+
     /// Does for all remembered changes what an fsync does for one inode: the children that are up sync them, and the
-    /// others are accused. What fails stays in the memory.
-    pub(crate) async fn hand_over(&self) {
+    /// others are accused. What fails stays in the memory. Returns whether nothing has failed.
+    async fn hand_over(&self) -> bool {
         let recent = self.memory.to_be_marked();
         if recent.is_empty() {
-            return;
+            return true;
         }
         let synced = self.sync_disks(self.children.up()).await;
         let sessions = self.children.sessions_of(synced);
         let forgotten =
             recent.into_iter().map(|(gfid, last, changes)| (gfid, last, self.forgotten(&changes, &sessions)));
-        let forgotten: Vec<_> =
-            forgotten.filter(|(.., it)| !it.is_nothing() && it.by().and(synced).is_empty()).collect();
+        let mut forgotten: Vec<_> = forgotten.filter(|(.., it)| !it.is_nothing()).collect();
+        let count = forgotten.len();
+        // A child that is back from a power cut is accused when it returns.
+        forgotten.retain(|(.., it)| it.by().and(synced).is_empty());
         if forgotten.is_empty()
             || self.children.check_quorum(synced).is_err()
             || self.changelogs.fences.fence_all_but(synced).await.is_err()
         {
-            return;
+            return count == 0;
         }
         let accused = futures::stream::iter(forgotten).map(|(gfid, last, forgotten)| async move {
             self.accuse_absent(gfid, forgotten, synced).await.then_some((gfid, last))
         });
         let accused: Vec<_> = accused.buffer_unordered(MARKED_AT_ONCE).collect().await;
-        if self.sync_disks(synced).await == synced && self.children.sessions_of(synced) == sessions {
-            accused.into_iter().flatten().for_each(|(gfid, last)| self.memory.forget_unless_changed(gfid, last));
+        if self.sync_disks(synced).await != synced || self.children.sessions_of(synced) != sessions {
+            return false;
         }
+        accused.iter().flatten().for_each(|(gfid, last)| self.memory.forget_unless_changed(*gfid, *last));
+        accused.iter().flatten().count() == count
     }
 
     async fn accuse_absent(&self, gfid: Gfid, mut forgotten: Forgotten, synced: ChildSet) -> bool {
