@@ -66,14 +66,14 @@ pub(super) async fn clear_gap(target: Target<'_>, mut gap: Range<u64>) -> Outcom
 
 /// A piece that has bytes in a gap.
 #[derive(PartialEq, Eq)]
-struct Excess {
+pub(super) struct Excess {
     piece: Gfid,
     mtime: Timespec,
     /// Where these bytes end in the file.
-    end: u64,
+    pub(super) end: u64,
 }
 
-async fn excess(target: Target<'_>, gap: &Range<u64>) -> Outcome<Vec<Excess>> {
+pub(super) async fn excess(target: Target<'_>, gap: &Range<u64>) -> Outcome<Vec<Excess>> {
     let Target { layer, ctx, file, .. } = target;
     let mut stored = pieces::existing(layer, &as_root(ctx), file.gfid, file.geometry.pieces(gap)).await?;
     if file.geometry.span_in(0, gap).is_some() {

@@ -8,6 +8,7 @@ mod read;
 mod remove;
 mod seek;
 mod sync;
+mod torn;
 mod truncate;
 mod write;
 

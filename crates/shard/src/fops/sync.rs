@@ -5,6 +5,7 @@ use futures::{StreamExt as _, stream};
 use mortar_types::fop::{ChangeReply, Fsync};
 use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply};
 
+use super::torn;
 use crate::layer::{as_root, is_gone};
 use crate::state::file::UnsyncedPiece;
 use crate::steps::base::Target;
@@ -14,6 +15,7 @@ const SYNCED_AT_ONCE: usize = 64;
 
 pub(super) async fn fsync(target: Target<'_>, mut request: Fsync) -> Outcome<Reply> {
     let (datasync, root) = (request.datasync, &as_root(target.ctx));
+    torn::mend(target).await?;
     if datasync == 0 {
         target.pay().await;
     }
@@ -39,7 +41,9 @@ pub(super) async fn fsync(target: Target<'_>, mut request: Fsync) -> Outcome<Rep
         Outcome::Ok(())
     };
     let (pieces, base) = tokio::join!(pieces, base);
-    worse(base, pieces)?;
+    let is_torn = std::mem::take(&mut target.file.memory.lock().is_torn);
+    worse(worse(base, pieces), if is_torn { Err(Errno::EIO.into()) } else { Ok(()) })?;
+    target.file.memory.lock().appended.take_if(|appended| Some(*appended) == plan.appended);
     let stat = target.remembered_base().map(|base| target.whole(&base)).unwrap_or_default();
     Ok(ChangeReply { pre: stat, post: stat, xdata: None }.into())
 }

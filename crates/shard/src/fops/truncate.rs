@@ -33,7 +33,11 @@ async fn truncate_in_turn(target: Target<'_>, size: u64) -> Outcome<ChangeReply>
     let mut turn = target.size_turn().await?;
     let pre = target.whole(&turn.base);
     let cut = if size < pre.size { cut(turn.target(), size, pre.size).await } else { Ok(()) };
-    target.file.memory.lock().touched(time_of(target.ctx));
+    {
+        let mut memory = target.file.memory.lock();
+        memory.touched(time_of(target.ctx));
+        memory.appended = None;
+    }
     target.pay_later();
     cut?;
     if size != pre.size {

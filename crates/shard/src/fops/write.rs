@@ -11,11 +11,11 @@ use mortar_types::open_flags::{O_APPEND, O_DSYNC, O_SYNC};
 use mortar_types::{Belief, Errno, Failure, Fd, Gfid, Outcome, Reply, Request, Value, keys};
 use parking_lot::Mutex;
 
-use super::leftovers;
 use super::read::read;
+use super::{leftovers, torn};
 use crate::geometry::{self, Span};
 use crate::layer::{PIECES_AT_ONCE, as_root};
-use crate::state::file::Base;
+use crate::state::file::{Appended, Base};
 use crate::steps::base::Target;
 use crate::steps::pieces::{self, IfMissing, PieceReply};
 use crate::steps::timers::time_of;
@@ -72,6 +72,8 @@ async fn append(
     in_doubt: &Mutex<Option<Range<u64>>>,
 ) -> Outcome<(Range<u64>, Base)> {
     let mut turn = target.size_turn().await?;
+    let checked = target.layer.files.tick();
+    torn::mend_in_turn(target, &mut turn).await?;
     let start = turn.base.size();
     let earlier = in_doubt.lock().clone();
     if let Some(range) = earlier.filter(|range| range.end <= start)
@@ -86,6 +88,9 @@ async fn append(
         return Err(failure);
     }
     *in_doubt.lock() = Some(start..done.end);
+    if request.flags & O_DSYNC == 0 {
+        target.file.memory.lock().note_append(Appended { from: start, to: done.end, checked });
+    }
     turn.grow_to(done.end).await?;
     Ok((start..done.end, turn.base))
 }

@@ -74,6 +74,15 @@ pub(crate) struct UnsyncedPiece {
     pub(crate) has_lost_name: bool,
 }
 
+/// The range of a file that holds this client's unsynced appends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Appended {
+    pub(crate) from: u64,
+    pub(crate) to: u64,
+    /// Only the loss of a brick after this can have taken them unnoticed.
+    pub(crate) checked: Tick,
+}
+
 #[derive(Default)]
 pub(crate) struct FileMemory {
     /// The base, and when it was asked for.
@@ -98,6 +107,9 @@ pub(crate) struct FileMemory {
     pub(crate) extensions: Vec<u64>,
     /// The ends of the writes that wait for the file to grow.
     pub(crate) wanted_ends: Vec<u64>,
+    pub(crate) appended: Option<Appended>,
+    /// Appends were lost, and no fsync has said so. Their pieces now lie beyond the size, where a sync misses none.
+    pub(crate) is_torn: bool,
     unsynced_pieces: BTreeMap<Gfid, UnsyncedPiece>,
     /// The number of the last change of the size, if no sync has followed.
     unsynced_size: Option<u64>,
@@ -114,6 +126,7 @@ pub(crate) struct SyncPlan {
     pub(crate) pieces: Vec<(Gfid, UnsyncedPiece)>,
     pub(crate) size: Option<u64>,
     pub(crate) base_change: u64,
+    pub(crate) appended: Option<Appended>,
 }
 
 impl FileMemory {
@@ -155,6 +168,12 @@ impl FileMemory {
         self.unsynced_pieces.remove(&piece);
     }
 
+    pub(crate) fn note_append(&mut self, append: Appended) {
+        // Unless the file was cut meanwhile, the earlier appends lie before this one.
+        let earlier = self.appended.filter(|earlier| earlier.from <= append.from);
+        self.appended = Some(Appended { to: append.to, ..earlier.unwrap_or(append) });
+    }
+
     pub(crate) fn size_changed(&mut self) {
         self.unsynced_size = Some(self.next_change());
     }
@@ -165,7 +184,7 @@ impl FileMemory {
 
     pub(crate) fn sync_plan(&self) -> SyncPlan {
         let pieces = self.unsynced_pieces.iter().map(|(gfid, piece)| (*gfid, *piece)).collect();
-        SyncPlan { pieces, size: self.unsynced_size, base_change: self.base_change }
+        SyncPlan { pieces, size: self.unsynced_size, base_change: self.base_change, appended: self.appended }
     }
 
     /// Whether an fdatasync has anything to do for the base. Each fd syncs it once after a change, because each must

@@ -90,7 +90,7 @@ impl Files {
     /// The base, if it was asked for within `believed_for` and has not been recalled.
     pub(crate) fn base(&self, file: &File, believed_for: Duration) -> Option<Base> {
         let (base, tick, asked) = file.memory.lock().base?;
-        (tick.0 > self.all_changed.load(Ordering::SeqCst) && asked.elapsed() < believed_for).then_some(base)
+        (!self.was_all_recalled_after(tick) && asked.elapsed() < believed_for).then_some(base)
     }
 
     /// Changes the remembered base as this client has changed the one on the bricks.
@@ -121,6 +121,10 @@ impl Files {
 
     pub(crate) fn forget_all(&self) {
         self.all_changed.fetch_max(self.tick().0, Ordering::SeqCst);
+    }
+
+    pub(crate) fn was_all_recalled_after(&self, tick: Tick) -> bool {
+        tick.0 < self.all_changed.load(Ordering::SeqCst)
     }
 
     /// The file that the inode is a piece of.
@@ -161,7 +165,7 @@ impl Files {
         }
     }
 
-    fn tick(&self) -> Tick {
+    pub(crate) fn tick(&self) -> Tick {
         Tick(self.clock.fetch_add(1, Ordering::SeqCst) + 1)
     }
 }

@@ -89,6 +89,11 @@ impl Target<'_> {
         });
     }
 
+    /// Tells the caches above of a change that they have not asked for.
+    pub(crate) fn recall_contents(self) {
+        recall_contents(self.layer, self.file, RecallGuard::default());
+    }
+
     /// Where the bricks promise nothing, a file is checked when it is opened or locked. Its size is asked for again, and
     /// the caches above drop the contents of its pieces.
     pub(crate) async fn check_unpromised(self) {

@@ -9,4 +9,5 @@ mod model;
 mod removal;
 mod rights;
 mod together;
+mod torn;
 mod volume;

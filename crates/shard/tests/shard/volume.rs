@@ -180,10 +180,15 @@ impl Link {
     /// Recalls everything from the client if this is the next loss.
     fn suffers(&self, loss: Loss) -> bool {
         let is_due = self.is_due(loss);
-        let sink = self.sink.lock().clone().filter(|_| is_due);
-        let what = [Recalled::everything()].into();
-        sink.inspect(|sink| sink.upcall(Upcall::Recall { id: 0, what, release: RecallGuard::default() }));
+        if is_due {
+            self.recall_everything();
+        }
         is_due
+    }
+
+    fn recall_everything(&self) {
+        let (sink, what) = (self.sink.lock().clone(), [Recalled::everything()].into());
+        sink.inspect(|sink| sink.upcall(Upcall::Recall { id: 0, what, release: RecallGuard::default() }));
     }
 }
 
@@ -316,6 +321,11 @@ impl Client {
     /// The bricks take root for nobody from now on, in all requests.
     pub(crate) fn squash_root(&self) {
         self.line.is_squashed.store(true, Ordering::SeqCst);
+    }
+
+    /// Tells the client what the end of a connection does.
+    pub(crate) fn reconnect(&self) {
+        self.links.iter().for_each(|link| link.recall_everything());
     }
 
     pub(crate) fn may_answer_early(&self) -> bool {
