@@ -29,7 +29,10 @@ pub enum CallError {
     /// The daemon refused, with its own message.
     #[error(transparent)]
     Refused(#[from] mortar_api::Error),
-    /// The connection broke or the answer is not what the API promises.
+    /// The connection broke, so the operation may or may not have been performed.
+    #[error("the daemon ended the connection before it answered")]
+    HungUp,
+    /// The answer is not what the API promises.
     #[error("the daemon's answer could not be read: {0}")]
     Protocol(String),
 }
@@ -69,7 +72,9 @@ impl Client {
 
     async fn post(&self, path: &str, body: Vec<u8>) -> Result<(StatusCode, Bytes), CallError> {
         let stream = UnixStream::connect(&self.socket).await.map_err(|_| CallError::NotRunning(self.socket.clone()))?;
-        let broken = |error: hyper::Error| CallError::Protocol(error.to_string());
+        let broken = |error: hyper::Error| {
+            if error.is_parse() { CallError::Protocol(error.to_string()) } else { CallError::HungUp }
+        };
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
         tokio::spawn(connection);
         let mut request =
@@ -86,5 +91,23 @@ impl Client {
             .await
             .map_err(|error| CallError::Protocol(error.to_string()))?;
         Ok((status, body.to_bytes()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_daemon_that_dies_during_a_call_is_not_taken_for_another_version() {
+        let dir = tempfile::tempdir().expect("the temporary directory is writable");
+        let socket = dir.path().join("socket");
+        let listener = tokio::net::UnixListener::bind(&socket).expect("the path is free");
+        let dies = async { listener.accept().await?.0.read_u8().await };
+        let client = Client::new(&socket, Duration::from_secs(60));
+        let (answer, _) = tokio::join!(client.post("volume/list", Vec::new()), dies);
+        assert!(matches!(answer, Err(CallError::HungUp)), "{answer:?}");
     }
 }

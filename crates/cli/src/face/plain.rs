@@ -73,6 +73,7 @@ pub(crate) fn failed(error: &CallError) -> Output {
         CallError::TimedOut(_) => Some("Look at its log, /var/log/mortar/mortard.log, and try again."),
         CallError::MemberAway(_) => Some("See `mortar pool list`."),
         CallError::Refused(refusal) => refusal.hint.as_deref(),
+        CallError::HungUp => Some("The command may have taken effect. Look at `mortar status` before you repeat it."),
         CallError::Protocol(_) => Some("Are the daemon's version and this command's the same?"),
     };
     let hint = hint.map(|hint| format!("\n{hint}")).unwrap_or_default();
