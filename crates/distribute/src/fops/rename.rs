@@ -25,7 +25,7 @@ use crate::steps::links;
 use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::{internal, outdated};
 use crate::steps::replaced::Mark;
-use crate::steps::sync::sync_replacement;
+use crate::steps::sync::{sync_directory, sync_replacement};
 
 /// Both names of a rename, resolved.
 struct RenameNames {
@@ -310,6 +310,9 @@ impl Run<'_> {
                     sync_replacement(root, set.get(self.places.target_hashed), sides.source.stat.gfid).await?;
                     self.unlinked = Some(links::unlink_part(root, set.get(at), *parent, name).await?);
                 } else if self.replaced_by(step).is_some() {
+                    if self.linked.is_none() {
+                        self.sync_new_name().await?;
+                    }
                     links::unlink_part(root, set.get(at), *parent, name).await?;
                 } else {
                     links::unlink_link(root, set.get(at), *parent, name, false).await?;
@@ -341,12 +344,22 @@ impl Run<'_> {
                     // A lookup needs only the proof, which lies where the rename is sent.
                     drop(self.mark(at, None, apart).await);
                 }
+                if self.linked.is_some() {
+                    self.sync_new_name().await?;
+                }
                 let reply = rename_at(ctx, set.get(at), request, sides).await?;
                 // The first reply counts: it comes from where the data is.
                 self.renamed.get_or_insert(reply);
             }
         }
         Ok(())
+    }
+
+    /// Brings the file's new name to its disks, before another subvolume gives up the replaced file. If a power cut undid
+    /// only the first, the name would lead to neither file.
+    async fn sync_new_name(&self) -> Outcome<()> {
+        cov_mark::hit!(new_name_is_synced_before_the_replaced_file_goes);
+        sync_directory(self.root, &self.sides.source_cached, self.pair.new.0).await
     }
 
     /// Removes the new name from a third file, which the replaced one hides: an earlier rename could not remove it.

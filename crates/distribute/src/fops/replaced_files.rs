@@ -14,9 +14,10 @@ use mortar_types::{Context, Errno, Gfid, Outcome};
 use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::state::subvols::Subvol;
-use crate::steps::ask::{ask, nameless};
+use crate::steps::ask::{ask, gfid_of, nameless};
 use crate::steps::links;
 use crate::steps::lock::{LockRequest, Locker};
+use crate::steps::sync::sync_directory;
 
 /// How often to check whether a subvolume is up again.
 const EVERY: Duration = Duration::from_millis(200);
@@ -85,6 +86,11 @@ impl Replacements {
         let root = &held.context(root);
         let here = at.fop(root, lookup).await?;
         if here.stat.gfid != *gfid || linkto::target(&here.stat, here.xdata.as_ref()).is_some() {
+            return Ok(());
+        }
+        // A power cut may have undone the rename, or may still do so.
+        sync_directory(root, hashed, *parent).await?;
+        if gfid_of(root, hashed, &(*parent, name.clone())).await? == Some(*gfid) {
             return Ok(());
         }
         cov_mark::hit!(replaced_file_loses_its_name_later);

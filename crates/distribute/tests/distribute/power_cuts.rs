@@ -218,3 +218,30 @@ async fn a_file_that_an_earlier_rename_has_left_does_not_block_later_ones() {
     client.rename((ROOT, &old), (ROOT, &new)).await.unwrap();
     assert_eq!(volume.client().lookup(ROOT, &new).await.unwrap().stat.gfid, gfid);
 }
+
+#[tokio::test]
+async fn a_new_name_is_synced_before_the_file_that_it_replaces_goes_on_another_subvolume() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let [first, second] = homes(&volume, &client, ROOT, "").await;
+    let steps = |brick: usize| {
+        let log = client.logs().swap_remove(brick).into_iter();
+        log.filter(|kind| ["LINK", "RENAME", "FSYNCDIR", "UNLINK"].contains(kind)).collect::<Vec<_>>()
+    };
+    client.put(ROOT, &first).await;
+    client.put(ROOT, &second).await;
+    client.clear_logs();
+    client.rename((ROOT, &second), (ROOT, &first)).await.unwrap();
+    assert_eq!(steps(1), ["LINK", "FSYNCDIR", "UNLINK"]);
+
+    // The name now leads through a link file to the second subvolume.
+    let dir = client.mkdir(ROOT, "d").await.unwrap();
+    let [beside, _] = homes(&volume, &client, dir, "d/").await;
+    client.put(dir, &beside).await;
+    client.clear_logs();
+    client.rename((dir, &beside), (ROOT, &first)).await.unwrap();
+    assert_eq!(steps(0), ["RENAME", "FSYNCDIR"]);
+}

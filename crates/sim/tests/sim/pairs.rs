@@ -37,6 +37,12 @@ fn the_sync_of_a_directory_reports_names_that_a_power_cut_has_changed() {
 }
 
 #[test]
+fn a_blackout_leaves_a_name_to_the_renamed_file_or_to_the_replaced_one() {
+    cov_mark::check!(new_name_is_synced_before_the_replaced_file_goes);
+    check([4_100_093]);
+}
+
+#[test]
 fn a_sync_fails_if_no_copy_could_be_accused_of_a_loss() {
     cov_mark::check!(unrecorded_changes_count_as_lost);
     check([5162]);
