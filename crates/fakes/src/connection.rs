@@ -149,7 +149,14 @@ impl Fops for Connection {
         let disk_session = Some(DiskSession(self.brick.disk.session().into()));
         let state = self.brick.state.lock();
         let (compounds, leads, root_gfid) = (state.compounds, state.set.is_some(), state.root_gfid);
-        Abilities { compounds, leads, disk_session, root_gfid, ..Abilities::NONE }
+        Abilities {
+            compounds,
+            leads,
+            disk_session,
+            root_gfid,
+            was_filling: self.brick.disk.is_filling(),
+            ..Abilities::NONE
+        }
     }
 
     fn silent_ago(&self) -> Option<std::time::Duration> {

@@ -169,6 +169,11 @@ impl Brick {
         self.state.lock().silent = Some(tokio::time::Instant::now());
     }
 
+    /// Gives the brick an empty disk, which doubts no other brick.
+    pub fn exchange(&self) {
+        self.disk.exchange(&[]);
+    }
+
     /// Loses what was not synced, as a power cut does to file contents.
     pub fn lose_unsynced(&self) {
         self.disk.lose_unsynced();

@@ -9,13 +9,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mortar_client::path;
 use mortar_types::fop::{LockType, Lookup};
-use mortar_types::{ChildSet, Context, Gfid, Pid, Request, SubvolId};
+use mortar_types::{ChildSet, Context, Errno, Failure, Gfid, Pid, Request, SubvolId};
 
 use crate::read::copies::Copies;
 use crate::read::lookup::typed;
 
 pub(crate) struct Filling {
     copies: Arc<Copies>,
+}
+
+/// A request that needs inodes, and began while enough whole children were up.
+#[derive(Clone, Copy)]
+pub(crate) struct Unprepared {
+    is_lock: bool,
+    /// Its ENOENT means that a child lacks the inode, not a name.
+    is_nameless: bool,
 }
 
 impl Filling {
@@ -25,39 +33,65 @@ impl Filling {
 
     /// Whether the request needs no more children than `having`. A POSIX lock needs all new ones: once an old brick has
     /// failed, a new one could not tell that the lock has had no other owner.
-    fn are_enough(&self, having: ChildSet, request: &Request) -> bool {
+    fn are_enough(&self, having: ChildSet, is_lock: bool) -> bool {
         let children = &self.copies.children;
         let lacking = || children.up().and(self.copies.changelogs.fences.filling()).minus(having);
-        children.is_quorum(having) && (!matches!(request, Request::Lk(_)) || lacking().is_empty())
+        children.is_quorum(having) && (!is_lock || lacking().is_empty())
     }
 
-    /// The whole children, if the request needs others that are being filled or that a new one doubts.
-    fn too_few(&self, request: &Request) -> Option<ChildSet> {
+    /// The whole children among `up`, if the request needs others that are being filled or that a new one doubts.
+    fn too_few(&self, up: ChildSet, is_lock: bool) -> Option<ChildSet> {
         let children = &self.copies.children;
-        if !children.quorum.is_configured() && !matches!(request, Request::Lk(_)) {
+        if !children.quorum.is_configured() && !is_lock {
             return None;
         }
-        let (up, fences) = (children.up(), &self.copies.changelogs.fences);
+        let fences = &self.copies.changelogs.fences;
         let whole = up.minus(fences.filling()).minus(fences.doubted());
-        (children.is_quorum(up) && !self.are_enough(whole, request)).then_some(whole)
+        (children.is_quorum(up) && !self.are_enough(whole, is_lock)).then_some(whole)
     }
 
     /// Gives enough children the inodes that a change, an open or a POSIX lock needs. A failure is left to that request.
-    pub(crate) async fn prepare(&self, ctx: &Context, request: &mut Request) {
-        if self.too_few(request).is_some() && needs_inodes(ctx, request) {
-            Box::pin(self.spread_all(request)).await;
+    pub(crate) async fn prepare(&self, ctx: &Context, request: &mut Request) -> Option<Unprepared> {
+        if !needs_inodes(ctx, request) {
+            return None;
         }
+        let is_lock = matches!(request, Request::Lk(_));
+        if self.too_few(self.copies.children.up(), is_lock).is_some() {
+            Box::pin(self.spread_all(request, is_lock)).await;
+            return None;
+        }
+        let is_nameless = request.made_and_removed() == (None, None) && !matches!(request, Request::Lookup(_));
+        Some(Unprepared { is_lock, is_nameless })
     }
 
-    async fn spread_all(&self, request: &mut Request) {
+    /// The failure of a request that may have lost whole children on its way. A new child's word that the inode is gone
+    /// then counts for nothing: after ENOTCONN the request is repeated, and prepared.
+    pub(crate) fn explain(&self, failure: Failure, Unprepared { is_lock, is_nameless }: Unprepared) -> Failure {
+        if failure.errno != Errno::ESTALE && !(is_nameless && failure.errno == Errno::ENOENT) {
+            return failure;
+        }
+        let children = &self.copies.children;
+        // A connection may know of its end before this layer does.
+        let up = children.up().filter(|id| children.get(id).is_up());
+        if children.is_quorum(up) && self.too_few(up, is_lock).is_none() {
+            return failure;
+        }
+        cov_mark::hit!(new_brick_does_not_call_a_file_gone);
+        Errno::ENOTCONN.into()
+    }
+
+    async fn spread_all(&self, request: &mut Request, is_lock: bool) {
         // A child that was filled long ago counts as new until it has been asked.
         self.copies.changelogs.fences.ask_newcomers().await;
         let (Copies { children, fds, changelogs, .. }, mut inodes) = (&*self.copies, Vec::new());
         let old = children.up().minus(changelogs.fences.filling());
-        let Some(model) = self.too_few(request).and_then(|whole| whole.first().or_else(|| old.first())) else { return };
+        let Some(model) = self.too_few(children.up(), is_lock).and_then(|whole| whole.first().or_else(|| old.first()))
+        else {
+            return;
+        };
         request.for_each_gfid(|gfid| inodes.push(*gfid));
         let open = fds.of(request).ok().flatten();
-        if let Some(open) = open.as_ref().filter(|open| self.are_enough(open.open_at().and(children.up()), request)) {
+        if let Some(open) = open.as_ref().filter(|open| self.are_enough(open.open_at().and(children.up()), is_lock)) {
             inodes.retain(|gfid| *gfid != open.inode.gfid);
         }
         let (made, removed) = request.made_and_removed();
@@ -66,7 +100,7 @@ impl Filling {
             inodes.extend(children.get(model).fop(&root(), lookup).await.map(|found| found.stat.gfid));
         }
         for gfid in inodes.into_iter().filter(|gfid| !gfid.is_root() && !gfid.is_null()) {
-            self.spread(model, gfid, request).await;
+            self.spread(model, gfid, is_lock).await;
         }
         if let Some(open) = open {
             open.forget_refusals();
@@ -74,7 +108,7 @@ impl Filling {
     }
 
     /// Heals all names on the ways to an inode, unless enough children have it with as many names as `model`.
-    async fn spread(&self, model: SubvolId, gfid: Gfid, request: &Request) {
+    async fn spread(&self, model: SubvolId, gfid: Gfid, is_lock: bool) {
         let (Copies { children, healer, changelogs, .. }, ctx) = (&*self.copies, &root());
         let lookup = Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
         let replies = typed(children.broadcast(ctx, children.up(), &lookup.into()).await);
@@ -84,7 +118,7 @@ impl Filling {
         };
         // A child that is behind may have the inode under a former name.
         let trusted = children.up().minus(changelogs.fences.doubted()).or(ChildSet::only(model));
-        if names(model).is_none() || self.are_enough(trusted.filter(|id| names(id) == names(model)), request) {
+        if names(model).is_none() || self.are_enough(trusted.filter(|id| names(id) == names(model)), is_lock) {
             return;
         }
         let whole = &**children.get(model);

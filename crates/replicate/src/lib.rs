@@ -198,7 +198,14 @@ impl Replicate {
         // Children that are still connecting for the first time must not be taken for dead.
         self.upcalls.connections.settled.wait().await;
         self.fences.fence_missing(&request).await?;
-        self.dispatch.filling.prepare(ctx, &mut request).await;
+        let unprepared = self.dispatch.filling.prepare(ctx, &mut request).await;
+        match (self.route(ctx, request).await, unprepared) {
+            (Err(failure), Some(unprepared)) => Err(self.dispatch.filling.explain(failure, unprepared)),
+            (outcome, _) => outcome,
+        }
+    }
+
+    async fn route(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         if is_change(ctx, &request) {
             let since = Instant::now();
             for _ in 1..EVICTED_MAX {

@@ -726,3 +726,18 @@ async fn with_two_files_under_one_name() -> Volume {
     }
     volume
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_a_new_brick_lacks_is_not_gone_when_an_old_brick_dies_during_a_write() {
+    cov_mark::check!(new_brick_does_not_call_a_file_gone);
+    let volume = Volume::new(3);
+    let writer = volume.client();
+    let (gfid, _) = writer.file("a").await;
+    writer.layer.quiesce().await;
+    volume.bricks[2].exchange();
+    let client = volume.client();
+    let fd = client.fop(Open { gfid, flags: 2, xdata: None }).await.unwrap().fd;
+    client.layer.fences.ask_newcomers().await;
+    volume.bricks[1].set_plan(|call| if call.request.kind() == FopKind::Fxattrop { Fault::Die } else { Fault::None });
+    assert_eq!(client.write((gfid, fd), 0, "x").await.unwrap_err().errno, Errno::ENOTCONN);
+}
