@@ -129,9 +129,16 @@ impl LoopDisk {
     /// # Errors
     /// When something on it is open.
     pub fn lose_power(&self) -> Result<()> {
-        let line = power_cut_line(&self.mount_point());
-        run("bash", &[Path::new("-c"), Path::new(&line)])?;
+        self.fail()?;
         self.remount()
+    }
+
+    /// Shuts the file system down without flushing, so that it answers EIO.
+    ///
+    /// # Errors
+    /// When it is neither ext4 nor XFS.
+    pub fn fail(&self) -> Result<()> {
+        run("bash", &[Path::new("-c"), Path::new(&power_cut_line(&self.mount_point()))])
     }
 
     fn forget_partitions(&self) {

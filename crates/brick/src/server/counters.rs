@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use mortar_api::metrics::Counted;
 use mortar_observe::metrics::{Traffic, names};
-use mortar_types::{Errno, Failure, FopKind, Outcome, Reply, keys};
+use mortar_types::{FopKind, Outcome, Reply};
+
+use crate::store::may_be_of_the_disk;
 
 #[derive(Default)]
 pub(super) struct Counters {
@@ -14,17 +16,18 @@ pub(super) struct Counters {
     io_errors: AtomicU64,
 }
 
-/// Whether an EIO only means that the client's view of the parent's layout was stale, and not that the disk failed.
-fn is_refusal(failure: &Failure) -> bool {
-    failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::PREOP_CHECK_FAILED))
-}
-
 impl Counters {
-    /// Counts a call that has been answered. Returns how long it took.
-    pub(super) fn count(&self, kind: FopKind, began: Option<Instant>, outcome: &Outcome<Reply>) -> Duration {
+    /// Counts a call that has been answered. Returns how long it took. `is_led`: its failure may be another brick's.
+    pub(super) fn count(
+        &self,
+        kind: FopKind,
+        is_led: bool,
+        began: Option<Instant>,
+        outcome: &Outcome<Reply>,
+    ) -> Duration {
         match outcome {
             Ok(Reply::ReadReply(read)) => self.traffic.reads.count(read.data.len()),
-            Err(failure) if failure.errno == Errno::EIO && !is_refusal(failure) => {
+            Err(failure) if !is_led && may_be_of_the_disk(failure) => {
                 self.io_errors.fetch_add(1, Ordering::Relaxed);
             }
             _ => {}

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use brick::StoreParts;
-use mortar_types::{Context, Errno, Fops, Gfid, Outcome, Reply, Request};
+use mortar_types::{Context, Errno, Failure, Fops, Gfid, Outcome, Reply, Request, keys};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
 use upkeep::health::{self, HealthCheck};
@@ -68,7 +68,7 @@ pub struct AtRest {
 }
 
 struct Background {
-    _health: Option<HealthCheck>,
+    health: Option<HealthCheck>,
     janitor: Option<Janitor>,
 }
 
@@ -76,7 +76,7 @@ impl Background {
     pub(crate) fn start(brick: &Arc<StoreParts>) -> Self {
         let options = brick.tree.settings.get();
         Self {
-            _health: health::start(brick.tree.root.clone(), &options),
+            health: health::start(brick.tree.root.clone(), &options),
             janitor: landfill::start(Arc::downgrade(&brick.landfill), options.landfill_purge_interval),
         }
     }
@@ -172,6 +172,28 @@ impl HoldsFiles for Store {
 #[async_trait]
 impl Fops for Store {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        let outcome = self.perform(ctx, request).await;
+        if outcome.as_ref().is_err_and(may_be_of_the_disk) {
+            let checked = self.background.lock().health.as_ref().map(HealthCheck::ask);
+            if let Some(checked) = checked {
+                checked.await;
+            }
+        }
+        outcome
+    }
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+/// Whether a failure may be that of a disk. A stale layout of the parent is refused with EIO too.
+pub(crate) fn may_be_of_the_disk(failure: &Failure) -> bool {
+    failure.errno == Errno::EIO && !failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::PREOP_CHECK_FAILED))
+}
+
+impl Store {
+    async fn perform(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         if let Request::Read(read) = &request
             && read.size as usize <= INLINE_IO_BYTES
             && let Some(reply) = self.brick.data().read_cached(read)?
@@ -204,12 +226,6 @@ impl Fops for Store {
         }
     }
 
-    fn name(&self) -> &str {
-        &self.name
-    }
-}
-
-impl Store {
     /// Whether a fop may wait long for the disk. Then it gets a thread of its own, so that neither its connection's other
     /// requests nor those of other connections wait with it.
     fn may_block(&self, request: &Request) -> bool {

@@ -31,6 +31,23 @@ fn a_full_disk_is_not_a_broken_one() {
 }
 
 #[test]
+fn a_dead_disk_is_found_by_the_first_request_that_fails() {
+    let Some((disk, brick)) = small_brick("a_dead_disk_is_found_by_the_first_request_that_fails") else { return };
+    let Brick { scratch, store, .. } = brick;
+    drop(store);
+    let (sender, failures) = mpsc::channel();
+    let report = Arc::new(move |failure: &HealthFailure| drop(sender.send(failure.clone())));
+    let brick = Brick::over(scratch, |root| StoreOptions {
+        health_check_interval: Duration::from_secs(3600),
+        on_health_failure: Some(report),
+        ..options(root)
+    });
+    disk.fail().expect("ext4 can be shut down");
+    assert_eq!(brick.mkdir(Gfid::ROOT, "mail"), Err(Errno::EIO));
+    assert_eq!(failures.try_recv().ok(), Some(HealthFailure::Io(Errno::EIO)));
+}
+
+#[test]
 fn a_full_disk_takes_marks() {
     let Some((_disk, brick)) = small_brick("a_full_disk_takes_marks") else { return };
     let gfid = brick.mkdir(Gfid::ROOT, "mail").expect("there is room");

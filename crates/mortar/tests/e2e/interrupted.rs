@@ -1,4 +1,4 @@
-//! A mount ends with unsynced changes; a daemon dies during a command.
+//! A mount ends with unsynced changes; a disk dies; a daemon dies during a command.
 
 use std::time::Duration;
 
@@ -81,6 +81,22 @@ fn only_a_mount_that_is_killed_leaves_marks() {
         ensure!(wait::until(LIMIT, || listed().is_ok()), "the killed mount's directory is not listed");
         ensure!(!listed()?.contains("log"), "the unmounted one's file is listed");
         Ok(())
+    });
+}
+
+#[test]
+fn a_brick_ends_when_its_disk_dies_and_the_status_names_that_disk_alone() {
+    steps::run("a_brick_ends_when_its_disk_dies_and_the_status_names_that_disk_alone", || {
+        let lab = cluster::imap0()?;
+        let (gfs1, gfs2, kolab) = (lab.host("gfs1"), lab.host("gfs2"), lab.host("kolab"));
+        gfs1.ok("gluster volume set imap0 storage.health-check-interval 3600")?;
+        cluster::mount_spool(&lab)?;
+        cluster::both_bricks_written(&lab)?;
+        gfs2.fail_disk()?;
+        kolab.ok(&format!("echo text > {SPOOL}/mail && sync {SPOOL}/mail"))?;
+        steps::soon(gfs1, "gluster volume status imap0 gfs2:/srv/gfs/brick | grep ^Brick | grep -w N")?;
+        steps::soon(gfs1, "mortar status | grep 'on gfs2 answers with I/O errors'")?;
+        gfs1.ok("! mortar status | grep 'on gfs1 answers with I/O errors'").map(drop)
     });
 }
 

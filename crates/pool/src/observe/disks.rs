@@ -1,7 +1,6 @@
 //! The disks below this node's bricks: room, whether they can be written, and how quickly they answer.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +9,8 @@ use mortar_api::status::Disk;
 use mortar_logic::values;
 use mortar_sys::mount_table::{self, Mount};
 use parking_lot::Mutex;
-use rustix::fs::{StatVfsMountFlags, statvfs};
+use rustix::fs::{StatVfsMountFlags, stat, statvfs};
+use rustix::io::Errno;
 
 /// A file system that has not answered by then is silent.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,7 +63,12 @@ impl Disks {
         let Ok(found) = tokio::time::timeout(ANSWER_TIMEOUT, looking).await else {
             return silent(self.known.get(path));
         };
-        let (mut disk, number) = found.ok().flatten()?;
+        let (mut disk, number) = match found.ok()? {
+            Ok(found) => found,
+            // XFS does not even tell attributes once it has given its disk up.
+            Err(Errno::IO) => return self.known.get(path).cloned(),
+            Err(_) => return None,
+        };
         let (request_ms, hangs) = self.speed(number);
         (disk.request_ms, disk.silent) = (request_ms, hangs);
         self.known.insert(path.to_owned(), disk.clone());
@@ -84,9 +89,9 @@ impl Disks {
 }
 
 /// The file system and its device's number.
-fn look_at(path: &Path, reserve: Option<&str>) -> Option<(Disk, (u64, u64))> {
-    let figures = statvfs(path).ok()?;
-    let device = std::fs::metadata(path).ok()?.dev();
+fn look_at(path: &Path, reserve: Option<&str>) -> Result<(Disk, (u64, u64)), Errno> {
+    let figures = statvfs(path)?;
+    let device = stat(path)?.st_dev;
     let mount = mount_table::holding(path).unwrap_or_default();
     let total = figures.f_blocks.saturating_mul(figures.f_frsize);
     let free = figures.f_bfree.saturating_mul(figures.f_frsize);
@@ -100,7 +105,7 @@ fn look_at(path: &Path, reserve: Option<&str>) -> Option<(Disk, (u64, u64))> {
         read_only: has_given_up(&mount) || figures.f_flag.contains(StatVfsMountFlags::RDONLY),
         ..Disk::default()
     };
-    Some((disk, (u64::from(rustix::fs::major(device)), u64::from(rustix::fs::minor(device)))))
+    Ok((disk, (u64::from(rustix::fs::major(device)), u64::from(rustix::fs::minor(device)))))
 }
 
 /// The bytes that a brick leaves free. A value up to 100 is a percentage, a larger one is a size.

@@ -312,10 +312,11 @@ async fn cannot_write(brick: &str) -> bool {
     let file = Path::new(brick).join(".glusterfs/health_check");
     let trying = tokio::task::spawn_blocking(move || {
         use std::io::Write as _;
-        let written = std::fs::OpenOptions::new().write(true).open(&file).and_then(|mut file| {
-            file.write_all(b"20")?;
-            file.sync_data()
-        });
+        let written =
+            std::fs::OpenOptions::new().write(true).create(true).truncate(false).open(&file).and_then(|mut file| {
+                file.write_all(b"20")?;
+                file.sync_data()
+            });
         written.is_err_and(|error| error.raw_os_error() == Some(EIO))
     });
     tokio::time::timeout(ANSWER_TIMEOUT, trying).await.is_ok_and(|tried| tried.unwrap_or(false))

@@ -85,9 +85,10 @@ impl ClientSession {
         on_disk_us: &AtomicU64,
     ) -> Outcome<Reply> {
         let (kind, use_of_file) = (request.kind(), Use::of(&request));
+        let is_led = request.xdata().is_some_and(|xdata| xdata.contains(keys::LEAD));
         let began = Operations::begin();
         let outcome = self.perform(bound, ctx, root, request).await;
-        let took = self.brick.counters.count(kind, began, &outcome);
+        let took = self.brick.counters.count(kind, is_led, began, &outcome);
         if !is_lock(kind) {
             on_disk_us.fetch_add(u64::try_from(took.as_micros()).unwrap_or(0), Ordering::Relaxed);
         }

@@ -4,6 +4,9 @@
 //! Source: GlusterFS `posix-helpers.c: posix_health_check_thread_proc`. The check runs on a thread of its own, because a dead
 //! disk may never answer; a second thread notices when it has not.
 //!
+//! A request that fails like a dead disk asks for a check at once. Until the brick has gone, clients and healers do not know
+//! that they have to do without it.
+//!
 //! A full disk is a healthy one. The file keeps its block from one check to the next, so that most file systems need no
 //! room to write it again.
 #![expect(clippy::disallowed_methods, reason = "the file is the brick's own")]
@@ -11,20 +14,36 @@
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mortar_sys::at::{self, OpenFlags};
 use mortar_sys::{Loc, Result, file};
 use mortar_types::Errno;
+use tokio::sync::oneshot;
 
 use crate::tree::options::{HealthFailure, StoreOptions};
 
 /// The file, below the brick.
 const PATH: &[u8] = b".glusterfs/health_check";
 
+/// Failed requests cause a check this often at most.
+const ASKED_EVERY: Duration = Duration::from_secs(1);
+/// The time that a brick takes to tell its clients that it goes.
+const GONE_WITHIN: Duration = Duration::from_secs(1);
+
 /// Ends the checking when dropped.
 pub(crate) struct HealthCheck {
-    _stop: mpsc::Sender<()>,
+    /// Each sender that comes through is dropped when its request may be answered.
+    asks: mpsc::Sender<oneshot::Sender<()>>,
+}
+
+impl HealthCheck {
+    /// Has the disk checked now. The result ends when the disk has passed, or the brick has gone out of service.
+    pub(crate) fn ask(&self) -> impl Future<Output = ()> + use<> {
+        let (asker, checked) = oneshot::channel();
+        drop(self.asks.send(asker));
+        async { drop(checked.await) }
+    }
 }
 
 /// Starts checking; `None` when the options say not to, or when no thread can be made (logged).
@@ -32,25 +51,34 @@ pub(crate) fn start(root: Arc<OwnedFd>, options: &StoreOptions) -> Option<Health
     if options.health_check_interval.is_zero() {
         return None;
     }
-    let (stop, stopped) = mpsc::channel();
+    let (asks, asked) = mpsc::channel();
     let (interval, timeout) = (options.health_check_interval, options.health_check_timeout);
     let on_failure = options.on_health_failure.clone();
     let started = std::thread::Builder::new().name("health-check".to_owned()).spawn(move || {
-        while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+        let mut last_asked: Option<Instant> = None;
+        loop {
+            let asker = match asked.recv_timeout(interval) {
+                Ok(_) if last_asked.is_some_and(|last| last.elapsed() < ASKED_EVERY) => continue,
+                Ok(asker) => Some(asker),
+                Err(RecvTimeoutError::Timeout) => None,
+                Err(RecvTimeoutError::Disconnected) => return,
+            };
             if let Err(failure) = check_in_time(root.clone(), timeout) {
                 tracing::error!(%failure, "the brick's disk failed its health check; the brick goes out of service");
                 if let Some(on_failure) = on_failure {
                     on_failure(&failure);
+                    std::thread::sleep(GONE_WITHIN);
                 }
                 return;
             }
+            last_asked = asker.map(|_| Instant::now());
         }
     });
     if let Err(error) = started {
         tracing::warn!(%error, "cannot start the health check");
         return None;
     }
-    Some(HealthCheck { _stop: stop })
+    Some(HealthCheck { asks })
 }
 
 fn check_in_time(root: Arc<OwnedFd>, timeout: Duration) -> std::result::Result<(), HealthFailure> {
