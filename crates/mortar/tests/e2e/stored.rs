@@ -29,6 +29,8 @@ fn a_node_of_version_1_goes_on_with_its_pool_and_its_bricks() {
         archive.display()
     ))
     .unwrap();
+    // The daemon tests the disks of bricks that do not run yet. That must not look like a later program's health check.
+    gfs1.ok("cd /srv/gfs && touch -r a/user/alice/late2 a/.glusterfs/health_check b/.glusterfs/health_check").unwrap();
     cluster::start_daemon(gfs1).unwrap();
     let info = gfs1.ok("gluster volume info imap0").unwrap();
     assert!(

@@ -306,17 +306,20 @@ async fn doubts_of(path: &str) -> Vec<String> {
     told.ok().and_then(Result::ok).flatten().unwrap_or_default()
 }
 
-/// Whether a write to the brick's own test file fails with an I/O error. Asked only while no process of the brick does the same.
+/// Whether a write to the brick's disk fails with an I/O error. Asked only while no process of the brick tests the disk.
 async fn cannot_write(brick: &str) -> bool {
     const EIO: i32 = 5;
-    let file = Path::new(brick).join(".glusterfs/health_check");
+    let folder = Path::new(brick).join(".glusterfs");
     let trying = tokio::task::spawn_blocking(move || {
+        use rustix::fs::{Mode, OFlags, open};
         use std::io::Write as _;
-        let written =
-            std::fs::OpenOptions::new().write(true).create(true).truncate(false).open(&file).and_then(|mut file| {
-                file.write_all(b"20")?;
-                file.sync_data()
-            });
+        // The file has no name, so the brick stays as it is. In particular, a newer `health_check` would tell the brick
+        // that another program has served it, and it would drop its intent log.
+        let opened = open(&folder, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
+        let written = opened.map(std::fs::File::from).map_err(std::io::Error::from).and_then(|mut file| {
+            file.write_all(b"probe")?;
+            file.sync_data()
+        });
         written.is_err_and(|error| error.raw_os_error() == Some(EIO))
     });
     tokio::time::timeout(ANSWER_TIMEOUT, trying).await.is_ok_and(|tried| tried.unwrap_or(false))
