@@ -728,16 +728,34 @@ async fn with_two_files_under_one_name() -> Volume {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_that_a_new_brick_lacks_is_not_gone_when_an_old_brick_dies_during_a_write() {
+async fn a_file_that_a_new_brick_lacks_is_not_gone_when_an_old_brick_dies_during_a_change() {
     cov_mark::check!(new_brick_does_not_call_a_file_gone);
-    let volume = Volume::new(3);
-    let writer = volume.client();
-    let (gfid, _) = writer.file("a").await;
-    writer.layer.quiesce().await;
-    volume.bricks[2].exchange();
-    let client = volume.client();
-    let fd = client.fop(Open { gfid, flags: 2, xdata: None }).await.unwrap().fd;
-    client.layer.fences.ask_newcomers().await;
-    volume.bricks[1].set_plan(|call| if call.request.kind() == FopKind::Fxattrop { Fault::Die } else { Fault::None });
-    assert_eq!(client.write((gfid, fd), 0, "x").await.unwrap_err().errno, Errno::ENOTCONN);
+    for (victim, last_call) in [0, 1].into_iter().flat_map(|victim| (1..5).map(move |call| (victim, call))) {
+        for kind in [FopKind::Write, FopKind::Setattr, FopKind::Open] {
+            let volume = Volume::new(3);
+            let writer = volume.client();
+            let (gfid, _) = writer.file("a").await;
+            writer.layer.quiesce().await;
+            volume.bricks[2].exchange();
+            let client = volume.client();
+            let open = || client.fop(Open { gfid, flags: 2, xdata: None });
+            let fd = open().await.unwrap().fd;
+            client.layer.fences.ask_newcomers().await;
+            let mut calls = 0;
+            volume.bricks[victim].set_plan(move |_| {
+                calls += 1;
+                if calls == last_call { Fault::Die } else { Fault::None }
+            });
+            let failure = match kind {
+                FopKind::Write => client.write((gfid, fd), 0, "x").await.err(),
+                FopKind::Setattr => client.chmod(gfid, 0o600).await.err(),
+                _ => open().await.err(),
+            };
+            let errno = failure.map(|failure| failure.errno);
+            assert!(
+                matches!(errno, None | Some(Errno::ENOTCONN)),
+                "{kind:?} fails with {errno:?} if brick {victim} dies at its call {last_call}"
+            );
+        }
+    }
 }
