@@ -28,9 +28,18 @@ pub(crate) fn started(bricks: &str) -> Result<Lab> {
     Ok(lab)
 }
 
+/// Runs a command in a new mount, and waits for the end of the mount's process. That outlives `umount` while it hands its
+/// changes over, and would accuse a brick that the test stops meanwhile.
 pub(crate) fn in_fresh_mount(lab: &Lab, command: &str) -> Result<()> {
+    let kolab = lab.host("kolab");
+    let before = kolab.processes();
     cluster::mount_at(lab, "kolab", SPOOL)?;
-    lab.host("kolab").ok(&format!("(cd {SPOOL} && {command}) && umount {SPOOL}")).map(drop)
+    let mut own = kolab.processes();
+    own.retain(|process| !before.contains(process));
+    kolab.ok(&format!("(cd {SPOOL} && {command}) && umount {SPOOL}"))?;
+    let has_ended = || !kolab.processes().iter().any(|process| own.contains(process));
+    ensure!(wait::until(PATIENCE, has_ended), "the mount does not end: {own:?}\n{}", cluster::logs(kolab));
+    Ok(())
 }
 
 pub(crate) fn run(test: &str, work: impl FnOnce() -> Result<()>) {
