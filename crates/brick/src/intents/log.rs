@@ -37,11 +37,6 @@ const HEADER_BYTES: usize = HEADER_SUMMED_BYTES + 4;
 /// Raised when older programs would not understand the log.
 const FORMAT: u32 = 1;
 
-/// A health check that is newer than the last record by more than this was written by another program. The brick's own
-/// checks end with the brick, at most a few checkpoints after its last record.
-const SERVED_BY_OTHERS_SECONDS: i64 = 600;
-const HEALTH_CHECK: &[u8] = b".glusterfs/health_check";
-
 /// Why the log of an earlier start cannot be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Unreadable {
@@ -251,11 +246,8 @@ impl Log {
 }
 
 /// Reads the records, with their numbers, that an earlier start of the brick has left. Empty after a clean shutdown,
-/// when there is no log, and when another program has served the brick since.
-pub(super) fn read(
-    folder: BorrowedFd<'_>,
-    root: BorrowedFd<'_>,
-) -> std::result::Result<Vec<(RecordNumber, Record)>, Unreadable> {
+/// and when there is no log.
+pub(super) fn read(folder: BorrowedFd<'_>) -> std::result::Result<Vec<(RecordNumber, Record)>, Unreadable> {
     let file = match at::open(folder, NAME, OpenFlags::RDONLY, 0) {
         Ok(file) => file,
         Err(Errno::ENOENT) => return Ok(Vec::new()),
@@ -273,16 +265,6 @@ pub(super) fn read(
     {
         records.push((RecordNumber(mark.number), record));
         mark = Mark { number: mark.number + 1, offset: end };
-    }
-    let newest = records.iter().filter_map(|(_, record)| match record {
-        Record::Synced(synced) => Some(synced.ctime.sec),
-        Record::Written(written) => Some(written.logged_at),
-        Record::Settled(_) => None,
-    });
-    let checked = at::stat(root, HEALTH_CHECK).map_or(i64::MIN, |stat| stat.st_mtime);
-    if newest.max().is_some_and(|newest| checked.saturating_sub(newest) > SERVED_BY_OTHERS_SECONDS) {
-        tracing::warn!("the intent log is dropped: another program has served this brick since");
-        records.clear();
     }
     Ok(records)
 }
@@ -381,7 +363,7 @@ mod tests {
     }
 
     fn found(fd: &OwnedFd) -> Vec<Record> {
-        read(fd.as_fd(), fd.as_fd()).expect("it reads").into_iter().map(|(_, record)| record).collect()
+        read(fd.as_fd()).expect("it reads").into_iter().map(|(_, record)| record).collect()
     }
 
     #[test]
@@ -434,7 +416,7 @@ mod tests {
         add(&log, &records(1)[0]);
         let newer = (FORMAT + 1).to_be_bytes();
         write_all(log.file.as_fd(), HEADER_SUMMED_BYTES as u64, &newer).expect("it writes");
-        assert_eq!(read(fd.as_fd(), fd.as_fd()), Err(Unreadable::Newer));
+        assert_eq!(read(fd.as_fd()), Err(Unreadable::Newer));
     }
 
     #[test]

@@ -76,7 +76,7 @@ const CHECKPOINT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Whether the brick at `root` has a log with records, or one that cannot be read.
 pub(crate) fn has_records(root: BorrowedFd<'_>) -> bool {
-    at::open_dir(root, FOLDER).is_ok_and(|folder| !log::read(folder.as_fd(), root).is_ok_and(|found| found.is_empty()))
+    at::open_dir(root, FOLDER).is_ok_and(|folder| !log::read(folder.as_fd()).is_ok_and(|found| found.is_empty()))
 }
 
 /// A brick's log, and what it must know of the brick's changes.
@@ -131,7 +131,7 @@ impl Intents {
 
     /// What the log of an earlier start promises, with the records' numbers.
     pub(crate) fn promised(&self) -> std::result::Result<Vec<(RecordNumber, Record)>, Unreadable> {
-        log::read(self.folder.as_fd(), self.root.as_fd())
+        log::read(self.folder.as_fd())
     }
 
     /// Whether all changes of names, attributes and xattrs from before the record have reached the disk.

@@ -19,6 +19,7 @@ use crate::intents::{Intents, Unreadable};
 use crate::store::brick::{OpenedBrick, StoreParts};
 use crate::store::fops::former_contents;
 use crate::store::fops::former_contents::Aside;
+use crate::store::upkeep::health;
 use crate::store::upkeep::replay::Replayer;
 use crate::tree::Tree;
 use crate::tree::handle_path::{HIDDEN_DIR, HandlePath, ROOT_HANDLE_TEXT, parse_gfid};
@@ -38,6 +39,7 @@ impl StoreParts {
         prepare_hidden(root.as_fd(), &options)?;
         let brick = Self::new(open_parts(Arc::new(root), options)?);
         brick.replay_intents()?;
+        health::sign(&brick.tree.root);
         brick.mark_changed_dirs();
         brick.own_root();
         Ok(brick)

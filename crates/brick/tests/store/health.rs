@@ -141,7 +141,7 @@ fn a_disk_that_cannot_be_written_is_reported_once() {
             _ => std::thread::sleep(Duration::from_millis(1)),
         }
     };
-    assert_eq!(text.len(), "2026-11-23 03:28:53 +0000".len());
+    assert_eq!(text.len(), "2026-11-23 03:28:53 +0000 mortar".len());
     assert!(failures.try_recv().is_err());
     // A directory of that name stands for a disk that refuses.
     while std::fs::remove_file(&file).and_then(|()| std::fs::create_dir(&file)).is_err() {}

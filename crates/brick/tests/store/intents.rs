@@ -304,8 +304,21 @@ fn served_by_others(test: &str, stop: impl FnOnce(&Brick), leave: impl FnOnce(&s
         work_of_others(root);
         leave(root);
     });
+    // The second start finds the brick's own health check.
+    let brick = brick.reopened_with(|_| {});
     assert_eq!(brick.read_all(changed).as_deref(), Ok(&b"by others"[..]));
     assert_eq!(brick.lookup(Gfid::ROOT, "removed"), Err(Errno::ENOENT));
+}
+
+const HEALTH_CHECK: &str = ".glusterfs/health_check";
+
+fn check_as_glusterfs(root: &std::path::Path) {
+    std::fs::write(root.join(HEALTH_CHECK), "2026-11-23 03:28:53 +0000").expect("the folder is there");
+}
+
+fn date_check_an_hour_ahead(root: &std::path::Path) {
+    let check = std::fs::File::open(root.join(HEALTH_CHECK)).expect("a check was made");
+    check.set_modified(std::time::SystemTime::now() + Duration::from_secs(3600)).expect("it is ours");
 }
 
 #[test]
@@ -320,11 +333,25 @@ fn a_log_that_is_older_than_what_served_the_brick_last_is_dropped() {
         "a_log_that_is_older_than_what_served_the_brick_last_is_dropped",
         |_| {},
         |root| {
-            let check = std::fs::File::create(root.join(".glusterfs/health_check")).expect("the folder is there");
-            let later = std::time::SystemTime::now() + Duration::from_secs(3600);
-            check.set_modified(later).expect("it is ours");
+            check_as_glusterfs(root);
+            date_check_an_hour_ahead(root);
         },
     );
+}
+
+/// The clock has jumped before a power cut, or the brick was copied without its times.
+#[test]
+fn the_time_of_the_bricks_own_health_check_does_not_drop_its_log() {
+    let Some((_disk, brick)) = logging("the_time_of_the_bricks_own_health_check_does_not_drop_its_log") else { return };
+    let brick = brick.reopened_with(check_as_glusterfs);
+    wait_for_log(&brick);
+    let gfid = synced(&brick, Gfid::ROOT, "mail", b"synced");
+    assert!(is_logged(&brick, gfid));
+    let brick = brick.reopened_with(|root| {
+        std::fs::write(root.join("mail"), b"").expect("it is there");
+        date_check_an_hour_ahead(root);
+    });
+    assert_eq!(brick.read_all(gfid).as_deref(), Ok(&b"synced"[..]));
 }
 
 /// What an application was promised of one file.

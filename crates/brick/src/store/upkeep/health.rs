@@ -9,6 +9,8 @@
 //!
 //! A full disk is a healthy one. The file keeps its block from one check to the next, so that most file systems need no
 //! room to write it again.
+//!
+//! The text is signed, so that a brick can tell at its start whether another program has served it last.
 #![expect(clippy::disallowed_methods, reason = "the file is the brick's own")]
 
 use std::os::fd::{AsFd, OwnedFd};
@@ -25,6 +27,8 @@ use crate::tree::options::{HealthFailure, StoreOptions};
 
 /// The file, below the brick.
 const PATH: &[u8] = b".glusterfs/health_check";
+/// Follows the time. GlusterFS and older versions replace the whole text.
+const SIGNATURE: &str = " mortar";
 
 /// Failed requests cause a check this often at most.
 const ASKED_EVERY: Duration = Duration::from_secs(1);
@@ -97,12 +101,30 @@ fn check_in_time(root: Arc<OwnedFd>, timeout: Duration) -> std::result::Result<(
 /// One check.
 pub(crate) fn check(root: &OwnedFd) -> std::result::Result<(), HealthFailure> {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Realtime).tv_sec;
-    let text = time_text(now);
+    let text = time_text(now) + SIGNATURE;
     match write_and_read(root, text.as_bytes()) {
         Ok(found) if found == text.as_bytes() => Ok(()),
         Ok(_) => Err(HealthFailure::Different),
         Err(Errno::EAGAIN | Errno::ENOSPC | Errno::EDQUOT) => Ok(()),
         Err(error) => Err(HealthFailure::Io(error)),
+    }
+}
+
+/// When the last check was made, in seconds since the epoch, if it has no signature.
+pub(crate) fn unsigned_check(root: &OwnedFd) -> Option<i64> {
+    let opened = at::open(root.as_fd(), PATH, OpenFlags::RDONLY, 0).ok()?;
+    let text = file::read_at(opened.as_fd(), 0, time_text(0).len() + SIGNATURE.len()).ok()?;
+    // A power cut leaves no text, or zeros, of a file that the brick has just made.
+    let is_unsigned = text.first().is_some_and(u8::is_ascii_digit) && !text.ends_with(SIGNATURE.as_bytes());
+    Some(Loc::Fd(opened.as_fd()).stat().ok().filter(|_| is_unsigned)?.st_mtime)
+}
+
+/// Replaces another program's last check, before the intent log gets records that would be compared with its time.
+pub(crate) fn sign(root: &OwnedFd) {
+    if unsigned_check(root).is_some()
+        && let Err(failure) = check(root)
+    {
+        tracing::warn!(%failure, "the brick's first health check has failed");
     }
 }
 
@@ -113,7 +135,7 @@ fn write_and_read(root: &OwnedFd, text: &[u8]) -> Result<Vec<u8>> {
         return Err(Errno::ENOSPC);
     }
     if Loc::Fd(opened).stat()?.st_size != text.len() as i64 {
-        // Written by a release whose text is longer.
+        // Written by a program whose text is longer.
         file::truncate(opened, text.len() as u64)?;
     }
     file::fdatasync(opened)?;

@@ -15,6 +15,7 @@ use rustix::fs::Timestamps;
 use crate::index::Index;
 use crate::intents::{Intents, Record, RecordNumber, Synced, Unreadable, Written};
 use crate::store::changes::Changes;
+use crate::store::upkeep::health;
 use crate::tree::Tree;
 use crate::tree::attributes::{set_mdata, timespec};
 use crate::tree::handle_path::HandlePath;
@@ -23,6 +24,9 @@ use crate::tree::resolve::is_regular;
 
 /// The kernel removes it from a file whenever a process writes to the file.
 const CAPABILITY: &[u8] = b"security.capability";
+
+/// The brick's own health checks end with the brick, at most a few checkpoints after its last record.
+const SERVED_BY_OTHERS_SECONDS: i64 = 600;
 
 /// The records of one file that still count.
 #[derive(Default)]
@@ -60,6 +64,10 @@ impl Replayer<'_> {
         if records.is_empty() {
             return Ok(());
         }
+        if self.is_outdated(&records) {
+            tracing::warn!("the intent log is dropped: another program has served this brick since");
+            return Ok(self.intents.replayed()?);
+        }
         let found = records.len();
         let mut restored = 0;
         for (gfid, Promise { file, writes }) in promises(records) {
@@ -70,6 +78,18 @@ impl Replayer<'_> {
         self.intents.replayed()?;
         tracing::info!(found, restored, "files that were synced before the brick died are on its disk");
         Ok(())
+    }
+
+    /// Whether another program has served the brick since the records. A check without a signature may also be that of
+    /// the older Mortar which wrote them, so its time counts too.
+    fn is_outdated(&self, records: &[(RecordNumber, Record)]) -> bool {
+        let times = records.iter().filter_map(|(_, record)| match record {
+            Record::Synced(synced) => Some(synced.ctime.sec),
+            Record::Written(written) => Some(written.logged_at),
+            Record::Settled(_) => None,
+        });
+        let checked = health::unsigned_check(&self.tree.root);
+        times.max().zip(checked).is_some_and(|(last, checked)| checked.saturating_sub(last) > SERVED_BY_OTHERS_SECONDS)
     }
 
     /// Restores one file. Returns whether any part of it was missing.
