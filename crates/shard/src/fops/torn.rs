@@ -27,8 +27,9 @@ pub(super) async fn mend(target: Target<'_>) -> Outcome<()> {
 pub(super) async fn mend_in_turn(target: Target<'_>, turn: &mut SizeTurn<'_>) -> Outcome<()> {
     let Some(Appended { from, to, .. }) = unchecked(target) else { return Ok(()) };
     let (checked, size) = (target.layer.files.tick(), turn.base.size());
-    // A larger size is another client's, and may end in a hole.
-    if from < size && size <= to {
+    // A size that another client has set may end in a hole.
+    let is_own = from < size && size <= to && turn.base.stat.mtime <= target.file.memory.lock().known_mtime;
+    if is_own {
         let stored = excess(target, &(from..size)).await?.last().map_or(from, |last| last.end);
         if stored < size {
             tracing::info!(gfid = %target.file.gfid, size, stored, "a power cut has taken the end of a sharded file");

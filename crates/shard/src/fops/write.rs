@@ -89,7 +89,8 @@ async fn append(
     }
     *in_doubt.lock() = Some(start..done.end);
     if request.flags & O_DSYNC == 0 {
-        target.file.memory.lock().note_append(Appended { from: start, to: done.end, checked });
+        let appended = Appended { from: start, to: done.end, checked };
+        target.file.memory.lock().note_append(appended, turn.base.stat.mtime);
     }
     turn.grow_to(done.end).await?;
     Ok((start..done.end, turn.base))

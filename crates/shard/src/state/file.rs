@@ -108,6 +108,8 @@ pub(crate) struct FileMemory {
     /// The ends of the writes that wait for the file to grow.
     pub(crate) wanted_ends: Vec<u64>,
     pub(crate) appended: Option<Appended>,
+    /// The newest mtime that this client has caused, or has found when it appended.
+    pub(crate) known_mtime: Timespec,
     /// Appends were lost, and no fsync has said so. Their pieces now lie beyond the size, where a sync misses none.
     pub(crate) is_torn: bool,
     unsynced_pieces: BTreeMap<Gfid, UnsyncedPiece>,
@@ -133,6 +135,7 @@ impl FileMemory {
     /// Records a change of a piece that has been answered. Index 0 is the base.
     pub(crate) fn piece_changed(&mut self, index: u64, piece: Gfid, blocks: i64, time: Timespec) {
         self.owed.blocks = self.owed.blocks.saturating_add(blocks);
+        self.known_mtime = self.known_mtime.max(time);
         // A change of the base moves its time by itself, but a time that is still owed must not move it back.
         if index > 0 || self.owed.mtime.is_some() {
             self.touched(time);
@@ -168,7 +171,9 @@ impl FileMemory {
         self.unsynced_pieces.remove(&piece);
     }
 
-    pub(crate) fn note_append(&mut self, append: Appended) {
+    /// `mtime`: that of the base before the append.
+    pub(crate) fn note_append(&mut self, append: Appended, mtime: Timespec) {
+        self.known_mtime = self.known_mtime.max(mtime);
         // Unless the file was cut meanwhile, the earlier appends lie before this one.
         let earlier = self.appended.filter(|earlier| earlier.from <= append.from);
         self.appended = Some(Appended { to: append.to, ..earlier.unwrap_or(append) });

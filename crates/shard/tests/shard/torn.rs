@@ -45,9 +45,14 @@ async fn an_fsync_reports_the_loss_once_and_leaves_no_zeros() {
 
 #[tokio::test]
 async fn a_hole_that_another_client_has_made_at_the_end_stays() {
-    let Some(volume) = Volume::new() else { return };
-    let (client, other) = (volume.client(), volume.client());
-    let log = torn_log(&volume, &client, 0).await;
-    other.truncate(other.open(log.0, O_RDWR).await, 4 * PIECE).await.unwrap();
-    assert_eq!(client.write(log, 0, b"c").await.unwrap().post.size, 4 * PIECE + 1);
+    for size in [4 * PIECE, 2 * PIECE] {
+        let Some(volume) = Volume::new() else { return };
+        let (client, other) = (volume.client(), volume.client());
+        let log = torn_log(&volume, &client, 0).await;
+        let theirs = other.open(log.0, O_RDWR).await;
+        other.truncate(theirs, 0).await.unwrap();
+        other.truncate(theirs, size).await.unwrap();
+        other.close(theirs).await;
+        assert_eq!(client.write(log, 0, b"c").await.unwrap().post.size, size + 1);
+    }
 }
