@@ -18,9 +18,11 @@ pub(crate) struct Filling {
     copies: Arc<Copies>,
 }
 
-/// A request that needs inodes, and began while enough whole children were up.
+/// A request that needs inodes.
 #[derive(Clone, Copy)]
-pub(crate) struct Unprepared {
+pub(crate) struct Begun {
+    /// The children that were up, if too few of them were whole and the others were given the inodes.
+    prepared_for: Option<ChildSet>,
     is_lock: bool,
     /// Its ENOENT means that a child lacks the inode, not a name.
     is_nameless: bool,
@@ -51,29 +53,30 @@ impl Filling {
     }
 
     /// Gives enough children the inodes that a change, an open or a POSIX lock needs. A failure is left to that request.
-    pub(crate) async fn prepare(&self, ctx: &Context, request: &mut Request) -> Option<Unprepared> {
+    pub(crate) async fn prepare(&self, ctx: &Context, request: &mut Request) -> Option<Begun> {
         if !needs_inodes(ctx, request) {
             return None;
         }
         let is_lock = matches!(request, Request::Lk(_));
-        if self.too_few(self.copies.children.up(), is_lock).is_some() {
+        let prepared_for = Some(self.copies.children.up()).filter(|up| self.too_few(*up, is_lock).is_some());
+        if prepared_for.is_some() {
             Box::pin(self.spread_all(request, is_lock)).await;
-            return None;
         }
         let is_nameless = request.made_and_removed() == (None, None) && !matches!(request, Request::Lookup(_));
-        Some(Unprepared { is_lock, is_nameless })
+        Some(Begun { prepared_for, is_lock, is_nameless })
     }
 
-    /// The failure of a request that may have lost whole children on its way. A new child's word that the inode is gone
-    /// then counts for nothing: after ENOTCONN the request is repeated, and prepared.
-    pub(crate) fn explain(&self, failure: Failure, Unprepared { is_lock, is_nameless }: Unprepared) -> Failure {
+    /// The failure of a request that may have lost whole children on its way, or while it was prepared. A new child's
+    /// word that the inode is gone then counts for nothing: after ENOTCONN the request is repeated, and prepared.
+    pub(crate) fn explain(&self, failure: Failure, Begun { prepared_for, is_lock, is_nameless }: Begun) -> Failure {
         if failure.errno != Errno::ESTALE && !(is_nameless && failure.errno == Errno::ENOENT) {
             return failure;
         }
         let children = &self.copies.children;
         // A connection may know of its end before this layer does.
         let up = children.up().filter(|id| children.get(id).is_up());
-        if children.is_quorum(up) && self.too_few(up, is_lock).is_none() {
+        let is_prepared = prepared_for.is_some_and(|before| before.minus(up).is_empty());
+        if is_prepared || children.is_quorum(up) && self.too_few(up, is_lock).is_none() {
             return failure;
         }
         cov_mark::hit!(new_brick_does_not_call_a_file_gone);

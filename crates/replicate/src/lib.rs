@@ -198,9 +198,9 @@ impl Replicate {
         // Children that are still connecting for the first time must not be taken for dead.
         self.upcalls.connections.settled.wait().await;
         self.fences.fence_missing(&request).await?;
-        let unprepared = self.dispatch.filling.prepare(ctx, &mut request).await;
-        match (self.route(ctx, request).await, unprepared) {
-            (Err(failure), Some(unprepared)) => Err(self.dispatch.filling.explain(failure, unprepared)),
+        let begun = self.dispatch.filling.prepare(ctx, &mut request).await;
+        match (self.route(ctx, request).await, begun) {
+            (Err(failure), Some(begun)) => Err(self.dispatch.filling.explain(failure, begun)),
             (outcome, _) => outcome,
         }
     }

@@ -76,6 +76,18 @@ async fn a_lock_waits_for_an_absent_copy_if_another_lacks_the_file() {
     assert_eq!(lock(&one, file, LockType::Write).await, Err(Errno::ENOTCONN));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_lock_waits_for_the_old_brick_if_that_dies_before_a_new_one_has_the_file() {
+    cov_mark::check!(new_brick_does_not_call_a_file_gone);
+    let volume = Volume::new(2);
+    let (gfid, _) = volume.client().file("f").await;
+    volume.bricks[0].exchange();
+    let client = volume.client();
+    let fd = client.open(gfid, 2).await.unwrap();
+    volume.bricks[1].set_plan(|_| Fault::Die);
+    assert_eq!(lock(&client, (gfid, fd), LockType::Write).await, Err(Errno::ENOTCONN));
+}
+
 /// The unlock must work without a quorum, or the lock would stay on the children that are up.
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_a_lock_can_be_given_back() {
