@@ -237,7 +237,10 @@ impl<S: Scheme> PosixCall<'_, S> {
         };
         match answers.judge(children.quorum, children.len()) {
             Ownership::Kept => {}
-            Ownership::Lost => return Err(Errno::ENOLCK.into()),
+            Ownership::Lost => {
+                tracing::info!(gfid = %self.request.gfid, ?answers, "too few bricks vouch for a lock");
+                return Err(Errno::ENOLCK.into());
+            }
             Ownership::Undecided => return Err(Errno::ENOTCONN.into()),
         }
         let lacking = children.everybody().minus(answers.vouching).minus(answers.away);
