@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use mortar_brick::store::HoldsFiles as _;
-use mortar_types::fop::Lookup;
+use mortar_types::fop::{Lookup, Mknod};
 use mortar_types::{Dict, Errno, Gfid, Value, keys};
 
-use crate::support::Brick;
+use crate::support::{Brick, gfid_req};
 
 const ROOT: Gfid = Gfid::ROOT;
 
@@ -39,6 +39,24 @@ fn who_comes_back_in_time_finds_them() {
     }
     assert_eq!(brick.read_all(new).unwrap(), b"new");
     assert_eq!(std::fs::read_dir(brick.root().join(".glusterfs/unlink")).unwrap().count(), 0);
+}
+
+#[test]
+fn a_mknod_that_was_taken_back_can_be_repeated_while_its_file_is_held() {
+    let Some(brick) = Brick::new() else { return };
+    let (gfid, mode) = (Gfid::random(), 0o100_644);
+    let mknod = || brick.call(Mknod { parent: ROOT, dev: 0, mode, umask: 0, name: "f".into(), xdata: gfid_req(gfid) });
+    hold(&brick, &[gfid], 60_000);
+    mknod().unwrap();
+    brick.unlink(ROOT, "f").unwrap();
+    assert_eq!(mknod().unwrap().stat.gfid, gfid);
+
+    let fd = brick.open(gfid, 2).unwrap();
+    brick.unlink(ROOT, "f").unwrap();
+    assert_eq!(mknod().unwrap_err(), Errno::EEXIST, "it is open");
+    brick.write(gfid, fd, 0, b"contents").unwrap();
+    brick.release(gfid, fd);
+    assert_eq!(mknod().unwrap_err(), Errno::EEXIST, "a client may come back for its contents");
 }
 
 #[test]

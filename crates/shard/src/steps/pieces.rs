@@ -98,7 +98,10 @@ impl Target<'_> {
         let mknod = Mknod { parent: PIECES, dev: 0, mode, umask: 0, name, xdata: Some(xdata) };
         let piece = match layer.child.fop(&creating(root), mknod).await {
             Ok(reply) => reply.stat.gfid,
-            Err(failure) if failure.errno == Errno::EEXIST => self.find_piece(root, index).await?.ok_or(Errno::EIO)?,
+            Err(failure) if failure.errno == Errno::EEXIST => self.find_piece(root, index).await?.ok_or_else(|| {
+                tracing::error!(gfid = %file.gfid, index, "a piece can neither be made nor found");
+                Errno::EIO
+            })?,
             Err(failure) => return Err(failure),
         };
         layer.files.learn_piece(file, index, piece);

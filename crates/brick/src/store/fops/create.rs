@@ -10,6 +10,7 @@ use mortar_sys::{Loc, Result, at};
 use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Mkdir, Mknod, Put, Symlink};
 use mortar_types::keys::{FORCE_REPLACE, INTERNAL_FOP, XATTR_DHT_LINKTO};
 use mortar_types::{Context, Dict, DoneAlong, EntryName, Errno, FileType, Iatt, Outcome, TimeFlags};
+use rustix::fs::Stat;
 
 use crate::intents::Intents;
 use crate::store::changes::{Caller, Changes};
@@ -163,7 +164,14 @@ impl NewFiles<'_> {
             self.displace_link_file(&creation)?;
         }
         if creation.is_internal() {
-            self.drop_parked(&creation, kind | request.mode == S_IFREG | linkto::MODE)?;
+            // A link file may be kept for a while after its removal, on some copies only, and with the contents that a
+            // move has left in it. It must not stand in for a new link file, or for a fifo or device that moves here.
+            // Neither must a removed file stand in for a link file: clients would read it instead of the real one.
+            let is_link_file = kind | request.mode == S_IFREG | linkto::MODE;
+            self.drop_parked(&creation, |parked| is_link_file || has_link_mode(parked))?;
+        } else if creation.inode.memory().parked && creation.inode.open_fds() == 0 {
+            // A client takes a new name back if other copies refuse it, and repeats the request with the same gfid.
+            self.drop_parked(&creation, |parked| parked.st_size == 0)?;
         }
         if creation.is_internal()
             && let Some(stat) = self.link_living(&creation)?
@@ -201,12 +209,10 @@ impl NewFiles<'_> {
         if is_copy { self.tree.handles().displace_link_file(&creation.inode) } else { Ok(()) }
     }
 
-    /// A link file may be kept for a while after its removal, on some copies only, and with the contents that a move has
-    /// left in it. It must not stand in for a new link file, or for a fifo or device that moves here. Neither must a
-    /// removed file stand in for a link file: clients would read it instead of the real one.
-    fn drop_parked(&self, creation: &Creation<'_>, is_link_file: bool) -> Result<()> {
+    /// Frees a removed file that has the new inode's gfid, if it `is_worthless`.
+    fn drop_parked(&self, creation: &Creation<'_>, is_worthless: impl FnOnce(&Stat) -> bool) -> Result<()> {
         let (root, path) = (self.tree.root_fd(), unlinked_path(creation.gfid()));
-        if at::stat(root, &path).is_ok_and(|stat| is_link_file || has_link_mode(&stat)) {
+        if at::stat(root, &path).is_ok_and(|stat| is_worthless(&stat)) {
             self.tree.handles().free(&creation.inode, &path)?;
             creation.inode.forget();
             creation.inode.memory().parked = false;
