@@ -22,7 +22,9 @@ use futures::stream::FuturesUnordered;
 use mortar_logic::replicate::read_child;
 use mortar_logic::replicate::read_child::HashMode;
 use mortar_set::children::Children;
-use mortar_types::{ChildSet, Context, Errno, FileType, Gfid, Outcome, Reply, Request, SubvolId};
+use mortar_types::{
+    ChildSet, Context, Dict, Errno, Failure, FileType, Gfid, Outcome, Reply, Request, SubvolId, Value, keys,
+};
 use tokio::time::Instant;
 
 use crate::inode::{Inode, LastLookup};
@@ -142,7 +144,11 @@ impl Reader {
             untried = self.copies.chosen(gfid);
         }
         if untried.is_empty() {
-            return Err(Errno::EIO.into());
+            // With good contents on one copy and good attributes on another there is no split-brain, and a heal soon
+            // makes one of them whole. The heal of the attributes itself may accuse the copy with the contents.
+            let will_heal = !known.readable.data.is_empty() && !known.readable.metadata.is_empty();
+            let xdata = will_heal.then(|| Dict::new().with(keys::COPY_AWAY, Value::Int(1)));
+            return Err(Failure { errno: Errno::EIO, xdata });
         }
         let is_short = |reply: &Reply| end_of_file(request, reply).is_some_and(|end| end < told);
         let mut short = None;

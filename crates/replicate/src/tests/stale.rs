@@ -161,6 +161,31 @@ async fn what_is_below_a_directory_in_split_brain_can_be_reached() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_read_waits_for_the_heal_if_contents_and_attributes_are_good_on_different_copies() {
+    for is_split in [false, true] {
+        let volume = Volume::new(2);
+        let (gfid, _) = volume.client().file("f").await;
+        volume.bricks[1].set_up(false);
+        let client = volume.client();
+        client.write((gfid, client.open(gfid, 2).await.unwrap()), 0, "x").await.unwrap();
+        client.layer.quiesce().await;
+        volume.bricks[0].set_up(false);
+        volume.bricks[1].set_up(true);
+        let client = volume.client();
+        client.chmod(gfid, 0o600).await.unwrap();
+        if is_split {
+            client.write((gfid, client.open(gfid, 2).await.unwrap()), 0, "y").await.unwrap();
+        }
+        client.layer.quiesce().await;
+        volume.bricks[0].set_up(true);
+        let client = volume.client();
+        super::idle().await;
+        let failure = client.fop(Stat { gfid, xdata: None }).await.unwrap_err();
+        assert_eq!((failure.errno, failure.lacks_a_copy()), (Errno::EIO, !is_split));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_only_good_copy_is_not_removed_in_vain() {
     let volume = Volume::new(3);
     let client = volume.client();
