@@ -383,7 +383,7 @@ impl<'a> DataHeal<'a> {
         if let Some(model) = looks.get(self.plan.source) {
             let failed = crate::metadata::restore_capabilities(self.session, model, self.sinks).await;
             self.lose(failed)?;
-            let failed = self.session.copy_times(self.gfid, model, self.sinks).await;
+            let failed = self.session.copy_times(self.plan.source, model, self.sinks).await;
             self.lose(failed)?;
         }
         let failed: ChildSet = self.failed.iter().map(|(child, _)| *child).collect();

@@ -36,6 +36,16 @@ impl CopyState {
     }
 }
 
+/// The result of [`Session::set_times_and`].
+pub(crate) struct TimesSet {
+    pub(crate) failed: Vec<(SubvolId, Error)>,
+    /// Some child had a later change time than the model.
+    was_any_newer: bool,
+}
+
+/// A client that outruns this many attempts is still at work, and its next change levels the times.
+const TIMES_COPIED_AGAIN_MAX: usize = 8;
+
 /// What every child that was asked says about an inode.
 pub struct CopyStates {
     pub answers: SubvolMap<Result<CopyState, Errno>>,
@@ -281,21 +291,31 @@ impl Session<'_> {
         failed.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))
     }
 
-    /// Gives the children the model's times by SETATTR, which sets access and modification time as given. A brick whose
-    /// reply shows other times stores none for the inode yet, and gets them as initial values (it keeps the later of
-    /// each). Returns the children that failed.
-    pub async fn copy_times(&self, gfid: Gfid, model: &CopyState, children: ChildSet) -> Vec<(SubvolId, Error)> {
-        self.copy_times_and(gfid, model, children, 0).await
+    /// Gives the children the times of `source`, which `model` shows. Returns the children that failed.
+    ///
+    /// No single lock keeps all clients from the times: changes of attributes move them, and so do those of contents or
+    /// names. A child with a later change time than the model's may have got such a change, which is now undone there.
+    /// So the source is asked again.
+    pub async fn copy_times(&self, source: SubvolId, model: &CopyState, children: ChildSet) -> Vec<(SubvolId, Error)> {
+        let (gfid, mut ctime) = (model.stat.gfid, model.stat.ctime);
+        let mut set = self.set_times_and(model, children, 0).await;
+        for _ in 0..TIMES_COPIED_AGAIN_MAX {
+            if !set.was_any_newer || !set.failed.is_empty() {
+                break;
+            }
+            let looks = self.look_asking(gfid, ChildSet::only(source), Dict::new()).await;
+            let Some(newer) = looks.get(source).filter(|look| look.stat.ctime > ctime) else { break };
+            cov_mark::hit!(times_change_while_they_are_copied);
+            (set, ctime) = (self.set_times_and(newer, children, 0).await, newer.stat.ctime);
+        }
+        set.failed
     }
 
-    /// As [`Self::copy_times`], and also sets the attributes that `others` ([`setattr_valid`]) selects.
-    pub async fn copy_times_and(
-        &self,
-        gfid: Gfid,
-        model: &CopyState,
-        children: ChildSet,
-        others: i32,
-    ) -> Vec<(SubvolId, Error)> {
+    /// Gives the children the model's times by SETATTR, which sets access and modification time as given, and the
+    /// attributes that `others` ([`setattr_valid`]) selects. A brick whose reply shows other times stores none for the
+    /// inode yet, and gets them as initial values (it keeps the later of each).
+    pub(crate) async fn set_times_and(&self, model: &CopyState, children: ChildSet, others: i32) -> TimesSet {
+        let gfid = model.stat.gfid;
         let valid = setattr_valid::ATIME | setattr_valid::MTIME | setattr_valid::CTIME | others;
         let answers = self.each(children, |_| Setattr { gfid, stat: model.stat, valid, xdata: None }).await;
         let (mut failed, mut unlike) = (Vec::new(), ChildSet::NONE);
@@ -312,7 +332,9 @@ impl Session<'_> {
             let request = |_| Setxattr { gfid, flags: 0, dict: Some(dict.clone()), xdata: None };
             failed.extend(self.failures(unlike, request).await);
         }
-        failed
+        let was_any_newer =
+            answers.iter().any(|(_, answer)| matches!(answer, Some(Ok(reply)) if reply.pre.ctime > model.stat.ctime));
+        TimesSet { failed, was_any_newer }
     }
 
     /// Moves one child's change time of an inode forward to the good copy's. Linking or moving an inode changes it, and

@@ -83,7 +83,7 @@ async fn copy(session: &Session<'_>, gfid: Gfid, plan: &MetadataPlan, looks: &Co
     let healed = plan.sinks.filter(|sink| !failed.iter().any(|(child, _)| *child == sink));
     // The times tell which contents are newer. They are copied with the contents that are chosen.
     if !session.is_content_split(looks) {
-        failed.extend(session.copy_times(gfid, model, healed).await);
+        failed.extend(session.copy_times(plan.source, model, healed).await);
     }
     failed
 }

@@ -422,7 +422,7 @@ impl<'a> EntryHeal<'a> {
         let Some(model) = model.filter(|model| !self.has_failed(*model)) else { return Ok(()) };
         if let Some(look) = looks.get(model) {
             let others = all.filter(|child| child != model && !self.has_failed(child));
-            let failed = self.session.copy_times(self.dir, look, others).await;
+            let failed = self.session.copy_times(model, look, others).await;
             self.failed.extend(failed);
         }
         let failed = all.filter(|child| self.has_failed(child));

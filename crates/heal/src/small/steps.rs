@@ -38,7 +38,7 @@ async fn heal_locked(session: &Session<'_>, gfid: Gfid) -> Result<Option<Healed>
         let others = copy_attributes(session, gfid, copy, &looks).await?;
         // Set the times once for content and attributes, after all requests that change them.
         if let Some(model) = looks.get(copy.source) {
-            all_done(session.copy_times_and(gfid, model, copy.sinks, others).await)?;
+            all_done(session.set_times_and(model, copy.sinks, others).await.failed)?;
         }
     }
     let sinks = copy.map_or(ChildSet::NONE, |copy| copy.sinks);

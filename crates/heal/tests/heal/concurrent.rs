@@ -103,6 +103,58 @@ async fn a_write_that_misses_the_source_of_a_running_heal_is_kept() {
     }
 }
 
+/// Each kind of heal copies the times, and its lock leaves another kind of change free.
+#[tokio::test]
+async fn a_heal_does_not_undo_the_times_of_a_change_beside_it() {
+    cov_mark::check!(times_change_while_they_are_copied);
+    if !crate::can_run() {
+        return;
+    }
+    for healed in ["contents", "attributes", "names"] {
+        for fops in 0.. {
+            let cluster = Cluster::new(2);
+            let files = Files(&cluster.client.top);
+            files.mkdir("dir").await.unwrap();
+            files.create("file", &vec![1; 2 << 20]).await.unwrap();
+            cluster.client.replicate.quiesce().await;
+            cluster.down(1);
+            match healed {
+                "contents" => files.write_at("file", 0, b"missed").await.unwrap(),
+                "attributes" => files.chmod("file", 0o600).await.unwrap(),
+                _ => files.fifo("dir/missed").await.unwrap(),
+            }
+            cluster.client.replicate.quiesce().await;
+            cluster.up(1);
+            let (client, (begin, begun)) = (cluster.another_client(), oneshot::channel());
+            let (end, ended) = oneshot::channel::<()>();
+            let changer = tokio::spawn(async move {
+                begun.await.ok()?;
+                let files = Files(&client.top);
+                match healed {
+                    "contents" => files.set_mtime("file", 1000).await.unwrap(),
+                    "attributes" => files.write_at("file", 0, b"new").await.unwrap(),
+                    _ => files.set_mtime("dir", 1000).await.unwrap(),
+                }
+                client.replicate.quiesce().await;
+                drop(end);
+                Some(())
+            });
+            cluster.healer[1].interpose(fops, async move {
+                begin.send(()).unwrap();
+                // The change may have to wait for the healer's lock.
+                let _ = tokio::time::timeout(Duration::from_millis(50), ended).await;
+            });
+            index_sweep(&cluster.set(), ChildSet::only(SubvolId(0)), &Progress::default()).await.unwrap();
+            cluster.healer[1].interpose(usize::MAX, async {});
+            if changer.await.unwrap().is_none() {
+                break;
+            }
+            heal(&cluster).await;
+            assert_healed(&cluster);
+        }
+    }
+}
+
 /// Creates, renames and removes names in a directory.
 async fn churn(client: &Client) {
     let files = Files(&client.top);

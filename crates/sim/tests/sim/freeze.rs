@@ -31,7 +31,7 @@ fn a_client_reads_its_own_write_that_its_lead_could_not_make_on_one_copy() {
 #[test]
 fn a_lead_that_has_lost_its_locks_clears_no_marks_of_others() {
     cov_mark::check!(dirty_mark_outlives_its_lock);
-    check(Setup { scenario: Scenario::Replicate2, ..MAILDIR }, "freeze", [1024, 1079]);
+    check(Setup { scenario: Scenario::Replicate2, ..MAILDIR }, "freeze", [1106, 1135, 1136]);
 }
 
 #[test]
