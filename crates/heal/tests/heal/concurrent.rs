@@ -106,11 +106,11 @@ async fn a_write_that_misses_the_source_of_a_running_heal_is_kept() {
 /// Each kind of heal copies the times, and its lock leaves another kind of change free.
 #[tokio::test]
 async fn a_heal_does_not_undo_the_times_of_a_change_beside_it() {
-    cov_mark::check!(times_change_while_they_are_copied);
     if !crate::can_run() {
         return;
     }
     for healed in ["contents", "attributes", "names"] {
+        cov_mark::check!(times_change_while_they_are_copied);
         for fops in 0.. {
             let cluster = Cluster::new(2);
             let files = Files(&cluster.client.top);
@@ -120,7 +120,7 @@ async fn a_heal_does_not_undo_the_times_of_a_change_beside_it() {
             cluster.down(1);
             match healed {
                 "contents" => files.write_at("file", 0, b"missed").await.unwrap(),
-                "attributes" => files.chmod("file", 0o600).await.unwrap(),
+                "attributes" => files.chmod("dir", 0o700).await.unwrap(),
                 _ => files.fifo("dir/missed").await.unwrap(),
             }
             cluster.client.replicate.quiesce().await;
@@ -132,7 +132,7 @@ async fn a_heal_does_not_undo_the_times_of_a_change_beside_it() {
                 let files = Files(&client.top);
                 match healed {
                     "contents" => files.set_mtime("file", 1000).await.unwrap(),
-                    "attributes" => files.write_at("file", 0, b"new").await.unwrap(),
+                    "attributes" => files.fifo("dir/new").await.unwrap(),
                     _ => files.set_mtime("dir", 1000).await.unwrap(),
                 }
                 client.replicate.quiesce().await;
