@@ -1,6 +1,7 @@
 //! Several hosts work on one volume at the same time, and see one file system.
 
 mod apart;
+mod appends;
 mod at_once;
 mod lock_files;
 mod moves;
@@ -69,6 +70,15 @@ fn two_hosts_in_turn_see_what_one_machine_would_show() {
         what_is_told_of_a_growing_file_can_be_read(&lab)?;
         both_remove_a_tree(&lab)
     }));
+}
+
+#[test]
+fn two_hosts_append_through_descriptors_that_were_not_opened_for_it() {
+    crate::steps::run("two_hosts_append_through_descriptors_that_were_not_opened_for_it", || {
+        let (_lab, mounts) = mounted_twice()?;
+        appends::follow_each_other(&mounts)?;
+        appends::meet(&mounts)
+    });
 }
 
 #[test]

@@ -87,9 +87,8 @@ impl Bridge {
                 files::read(call, &known.nodes, &*known.file(fh)?, offset, size).await
             }
             Operation::Write { fh, offset, write_flags, flags, data, .. } => {
-                let (file, direct_io) = (known.file(fh)?, self.config.direct_io);
-                files::write(call, &known.nodes, &self.pages, direct_io, &file, (offset, data), (flags, write_flags))
-                    .await
+                let (file, config) = (known.file(fh)?, &self.config);
+                files::write(call, &known.nodes, &self.pages, config, &file, (offset, data), (flags, write_flags)).await
             }
             Operation::Statfs => {
                 self.settling.settle(&self.volume).await;

@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use mortar_types::fop::{CopyFileRange, Discard, Fallocate, Fsync, Read, Seek, SeekWhat, Write, Zerofill};
-use mortar_types::open_flags::{O_APPEND, O_DIRECT, O_SYNC};
-use mortar_types::{Errno, Fd};
+use mortar_types::fop::{CopyFileRange, Discard, Fallocate, Fsync, Open, Read, Seek, SeekWhat, Write, Zerofill};
+use mortar_types::open_flags::{O_APPEND, O_DIRECT, O_SYNC, O_WRONLY};
+use mortar_types::{Context, Errno, Fd};
 
-use super::config::DirectIo;
+use super::config::{Config, DirectIo};
 use super::pages::Pages;
 use super::response::{Response, Result};
 use super::set_id;
@@ -58,24 +58,51 @@ const fn sync_flags(direct_io: DirectIo, file: &FileHandle, flags: u32) -> u32 {
     }
 }
 
+/// The fd and the offset for an append to a file that got `O_APPEND` after it was opened, as by fdopen(3). The kernel's
+/// offset is the size that this host has last seen, and only an fd that was opened with the flag finds the real end.
+async fn at_the_end(call: Call<'_>, file: &FileHandle, offset: u64, flags: u32) -> Result<(Fd, u64)> {
+    let open = || async {
+        // As root: the caller has the file open for writing, whatever its mode is now.
+        let ctx = Context { uid: 0, gid: 0, ..call.ctx.clone() };
+        let request = Open { gfid: file.gfid, flags: O_WRONLY | flags & (O_APPEND | O_DIRECT), xdata: None };
+        let opened = match call.volume.asked_by(&ctx).ask(request.clone()).await {
+            // The bricks squash root.
+            Err(Errno::EACCES) => call.ask(request).await,
+            opened => opened,
+        };
+        match opened {
+            Err(Errno::EACCES | Errno::EPERM | Errno::ENOENT | Errno::ESTALE) => Ok(None),
+            opened => opened.map(|reply| Some(reply.fd)),
+        }
+    };
+    Ok(match *file.appending_fd.get_or_try_init(open).await? {
+        Some(fd) => (fd, offset),
+        None => (file.fd, call.fstat(file.gfid, file.fd).await?.size),
+    })
+}
+
 /// Answers a WRITE. `flags`: those of open(2). `write_flags`: the kernel's `FUSE_WRITE_*`.
 pub(super) async fn write(
     call: Call<'_>,
     nodes: &NodeTable,
     pages: &Pages,
-    direct_io: DirectIo,
+    config: &Config,
     file: &FileHandle,
     (offset, data): (u64, Bytes),
     (flags, write_flags): (u32, u32),
 ) -> Result<Response> {
     let end = offset.saturating_add(data.len() as u64);
-    // Pages of a mapping belong at their offsets, and so do writes after fcntl(2) has taken O_APPEND away.
-    let fd = if file.is_at_end && flags & O_APPEND == 0 { Fd::ANONYMOUS } else { file.fd };
+    let (fd, at) = match (file.is_at_end, flags & O_APPEND != 0 && !config.writeback_cache) {
+        // Pages of a mapping belong at their offsets, and so do writes after fcntl(2) has taken O_APPEND away.
+        (true, false) => (Fd::ANONYMOUS, offset),
+        (false, true) => Box::pin(at_the_end(call, file, offset, flags)).await?,
+        _ => (file.fd, offset),
+    };
     let request = Write {
         gfid: file.gfid,
         fd,
-        offset,
-        flags: sync_flags(direct_io, file, flags),
+        offset: at,
+        flags: sync_flags(config.direct_io, file, flags),
         data,
         then_sync: None,
         xdata: None,
@@ -91,6 +118,10 @@ pub(super) async fn write(
         pages.drop_appended(nodes, file.node, offset).await;
     }
     let (written, mut stat) = written.map(|reply| (reply.written, reply.post))?;
+    if flags & O_APPEND != 0 && !file.appends && !config.writeback_cache && !stat.is_empty() && stat.size != end {
+        // The kernel has cached the data in the wrong place, and keeps those pages locked until it has the answer.
+        pages.drop_all_later(nodes, file.node);
+    }
     // An append went to the real end of the file, so the size in the reply counts.
     let (end, bytes) =
         (offset.saturating_add(written.into()), if file.appends && fd == file.fd { stat.size } else { 0 });

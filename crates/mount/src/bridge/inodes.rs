@@ -8,6 +8,7 @@ use bytes::Bytes;
 use mortar_types::open_flags::{O_ACCMODE, O_APPEND, O_TRUNC, O_WRONLY};
 use mortar_types::{Dict, Errno, Fd, Fops, Gfid, Iatt, Value, keys};
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 
 use super::config::Config;
 use super::gfids::Gfids;
@@ -109,6 +110,7 @@ impl Inodes {
             writes,
             is_at_end,
             appends,
+            appending_fd: OnceCell::new(),
             created: Mutex::default(),
         });
         if let Some(first) = self.nodes.any_open(node).and_then(|first| self.handles.file(first)) {

@@ -153,9 +153,11 @@ impl Locks {
             if gives_locks_back {
                 locks.book.end_close(file.gfid);
             }
-            let request = Release { gfid: file.gfid, fd: file.fd, xdata: None };
-            if let Err(errno) = locks.volume.asked_by(&ctx).ask(request).await {
-                tracing::debug!(gfid = %file.gfid, %errno, "release failed");
+            for fd in [Some(file.fd), file.appending_fd.get().copied().flatten()].into_iter().flatten() {
+                let request = Release { gfid: file.gfid, fd, xdata: None };
+                if let Err(errno) = locks.volume.asked_by(&ctx).ask(request).await {
+                    tracing::debug!(gfid = %file.gfid, %errno, "release failed");
+                }
             }
         });
     }
@@ -273,7 +275,16 @@ mod tests {
         fn new() -> Self {
             let bytes = Arc::new(LockedBytes { kinds: Mutex::new([LockType::Unlock; 10]), grants: Semaphore::new(0) });
             let (node, gfid, fd, created) = (NodeId(2), Gfid([2; 16]), Fd(1), Mutex::default());
-            let file = FileHandle { node, gfid, fd, writes: true, is_at_end: false, appends: false, created };
+            let file = FileHandle {
+                node,
+                gfid,
+                fd,
+                writes: true,
+                is_at_end: false,
+                appends: false,
+                appending_fd: None.into(),
+                created,
+            };
             Self { locks: Locks::new(Volume::new(Arc::clone(&bytes) as Arc<dyn Fops>)), bytes, file: Arc::new(file) }
         }
 

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use mortar_types::{Fd, Gfid, Iatt, Pid};
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 
 use super::{NodeId, NodeTable};
 use crate::kernel::request::HandleId;
@@ -21,6 +22,8 @@ pub struct FileHandle {
     pub is_at_end: bool,
     /// Opened for appending, bypassing the kernel's page cache.
     pub appends: bool,
+    /// A second fd, for appends after fcntl(2) has set `O_APPEND`. `None` if the file could not be opened again.
+    pub appending_fd: OnceCell<Option<Fd>>,
     /// For a file that a lead has created: its attributes, until the kernel's next GETATTR.
     pub created: Mutex<Option<Box<Created>>>,
 }
