@@ -62,6 +62,18 @@ pub fn find(outcomes: &SubvolMap<Outcome>, informed: ChildSet, quorum: Quorum) -
     Some(InformedRefusal { errno, witnesses, strayed, is_certain })
 }
 
+/// The refusal of a change that is repeated after its lead was lost. The lead may have made it on the stale copies that
+/// are `left_out` now, and their heal would not look at its names.
+pub fn of_repeat(
+    outcomes: &SubvolMap<Outcome>,
+    left_out: ChildSet,
+    informed: ChildSet,
+    quorum: Quorum,
+) -> Option<InformedRefusal> {
+    let supposed = outcomes.map(|id, outcome| if left_out[id] { Outcome::Done } else { *outcome });
+    find(&supposed, informed, quorum).filter(|refusal| refusal.is_certain && refusal.strayed == left_out)
+}
+
 /// Handles EEXIST beside lost copies. A copy that was lost before it answered may have made the name for another inode.
 /// The caller gets EEXIST, so a heal must keep the inode of the copies that reported it.
 fn beside_lost_copies(outcomes: &SubvolMap<Outcome>, witnesses: ChildSet, quorum: Quorum) -> Option<InformedRefusal> {

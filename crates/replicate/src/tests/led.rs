@@ -290,3 +290,27 @@ async fn zeros_that_a_power_cut_makes_of_a_led_append_are_cut_off() {
         assert_eq!(brick.at(&["log"]).unwrap().data, b"12121");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_repeat_accuses_the_stale_copy_on_which_the_lost_lead_has_moved_the_mail() {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let cur = client.mkdir(Gfid::ROOT, "cur").await.unwrap();
+    client.release(client.file("mail").await).await;
+    idle().await;
+    volume.bricks[0].set_up(false);
+    client.unlink(Gfid::ROOT, "mail").await.unwrap();
+    volume.bricks[0].set_up(true);
+    idle().await;
+    let rename = |xdata| Rename {
+        old_parent: Gfid::ROOT,
+        new_parent: cur,
+        old_name: "mail".into(),
+        new_name: "a".into(),
+        xdata,
+    };
+    (volume.bricks[0].connect() as Arc<dyn Fops>).fop(&client.ctx, rename(None)).await.unwrap();
+    let repeat = Dict::new().with(keys::ONCE, Value::ptr(vec![1; 16])).with(keys::REPEAT, Value::Int(1));
+    assert_eq!(client.fop(rename(Some(repeat))).await.unwrap_err().errno, Errno::ENOENT);
+    assert!(volume.counters(1, &["cur"], PENDING[0]).ends_with('1'));
+}

@@ -153,3 +153,10 @@ fn synced_files_are_found_by_their_paths_after_a_blackout() {
         assert_eq!(run(&setup).failure, None, "seed {seed}");
     }
 }
+
+/// One host has moved a mail without the returned brick. The lead moves it again on that brick, just before the heal.
+#[test]
+fn a_move_that_only_a_stale_copy_has_made_for_the_lead_leaves_no_second_name() {
+    cov_mark::check!(lead_renews_an_accusation);
+    check(Scenario::Replicate2, Rule::Maildir, "freeze", [1208, 1582, 1936, 2415]);
+}

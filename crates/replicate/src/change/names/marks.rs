@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mortar_logic::replicate::changelog::{Changelog, Slot};
+use mortar_logic::replicate::changelog::{Changelog, Slot, TENTATIVE};
 use mortar_logic::replicate::informed::PresenceReport;
 use mortar_logic::replicate::refusal::InformedRefusal;
 use mortar_logic::replicate::unsynced::ChangedAspect;
@@ -125,16 +125,23 @@ impl NameMarks {
         refusal: &InformedRefusal,
         marks: DirtyMarks<'_>,
     ) -> Outcome<()> {
-        let mut errno = None;
+        let (changelogs, mut errno) = (&self.changelogs, None);
+        let pending = verdict::accusations(refusal.strayed, self.children.len(), Slot::Entry);
+        // Left to the lead's client, the accusation may come after a heal that has not looked at the stray name.
+        let renews = changelogs.fences.abstains() && Box::pin(self.stand_accused(plan, refusal.strayed)).await;
         for (parent, xdata) in self.marked_places(plan, keys::XATTROP_ENTRY_CREATE) {
             self.inodes.get(parent).distrust_data(refusal.strayed);
             let lower = marks.lowering(refusal.witnesses);
-            let recorded =
-                self.changelogs.mark(parent, refusal.witnesses, refusal.strayed, Slot::Entry, lower, xdata).await;
+            let recorded = if renews {
+                cov_mark::hit!(lead_renews_an_accusation);
+                changelogs.record(parent, refusal.witnesses, &pending, lower, xdata).await
+            } else {
+                changelogs.mark_with(parent, refusal.witnesses, &pending, lower, xdata).await
+            };
             // A witness that no longer has the directory counts as recorded: the heal removes the directory, and the
             // stray name with it.
             if !recorded.is_recorded() {
-                // A lead may not accuse. After ENOTCONN its client repeats the change, and does so itself.
+                // A lead makes no new accusation. After ENOTCONN its client repeats the change, and does so itself.
                 errno = recorded.errno.filter(|errno| *errno == Errno::ENOTCONN).or(Some(Errno::EIO));
             }
         }
@@ -142,6 +149,19 @@ impl NameMarks {
         cov_mark::hit!(strayed_copy_cannot_be_accused);
         self.doubt_names(plan);
         Err(errno.into())
+    }
+
+    /// Whether a client has accused each of `copies` in a directory of the change. It has had them fenced, and under the
+    /// change's locks no heal ends that.
+    async fn stand_accused(&self, plan: &Plan, mut copies: ChildSet) -> bool {
+        for (parent, _) in &plan.places {
+            for (_, report) in self.changelogs.reports_of(*parent).await.iter() {
+                if let PresenceReport::Present(counters) = report {
+                    copies = copies.filter(|id| matches!(counters.pending[id].get(Slot::Entry), 0 | TENTATIVE));
+                }
+            }
+        }
+        copies.is_empty()
     }
 
     /// Leaves a dirty mark after a refusal that is not certain, so that a heal compares the name.

@@ -15,7 +15,7 @@ use super::last_names::{ask_names, told_removed};
 use super::opened::{OpenedByCreate, was_there};
 use super::plan::Plan;
 use super::{LockedNames, NameChanges, makes_inode, stat_of};
-use crate::change::led::tell_copy_behind;
+use crate::change::led::{is_repeat, tell_copy_behind};
 use crate::data_marks::at_create::CreateLock;
 use crate::inode::LastLookup;
 use crate::read::hints::Hint;
@@ -77,6 +77,10 @@ impl NameChanges {
             let misplaced = refusal::of_layout(&outcomes(&replies), with_new_layout, informed, self.children.quorum)?;
             cov_mark::hit!(misplaced_name_may_stay_on_a_copy);
             Some(misplaced)
+        });
+        let refusal = refusal.or_else(|| {
+            let stale = self.children.everybody().minus(begun.informed.filter(|_| is_repeat(&request))?);
+            refusal::of_repeat(&outcomes(&replies), stale.minus(targets), informed, self.children.quorum)
         });
         if let Some(refusal) = refusal.filter(|refusal| refusal.is_certain || can_undo) {
             if informed.is_empty() {
