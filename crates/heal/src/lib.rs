@@ -6,6 +6,7 @@
 //!   at once;
 //! * [`index`], [`sweep`]: what is pending, and healing all of it; [`progress`]: how far that is; [`info`]: a list of it; [`under_way`]: files that
 //!   clients are working on, which can wait;
+//! * `stand_in`: accusing a brick after its power cut, for mounts that cannot;
 //! * [`resolve`]: settling split-brain as an admin decides;
 //! * [`daemon`]: the process `mortar heald`; [`hook`]: heal on access, in a client.
 //!
@@ -40,6 +41,7 @@ pub mod progress;
 pub mod resolve;
 pub mod set;
 mod small;
+mod stand_in;
 mod survey;
 pub mod sweep;
 pub mod under_way;

@@ -16,7 +16,7 @@ use crate::healable::{Judgement, Survey, SweepKind};
 use crate::look::CopyState;
 use crate::progress::Job;
 use crate::small::messages;
-use crate::{Calls, Error, HealOutcome, Healable, Healed, inode, judge, parking};
+use crate::{Calls, Error, HealOutcome, Healable, Healed, inode, judge, parking, stand_in};
 
 /// A single copy cannot be healed.
 const PARTICIPANTS_MIN: usize = 2;
@@ -121,15 +121,15 @@ impl Healable for ReplicaSet {
         (know_enough && up.len() >= PARTICIPANTS_MIN.min(self.children.len())).then_some(up)
     }
 
-    /// Clients must have recorded what a brick may have forgotten in a power cut.
+    /// What a brick may have forgotten in a power cut must be recorded first.
     async fn is_ready(&self) -> bool {
         if !self.are_all_up() {
             self.newcomers.ask(&self.children, &self.keys).await;
         }
-        if self.healable().is_some() {
-            self.returned.clients_have_told(&self.children).await;
-        }
+        let stand_in = async { Box::pin(stand_in::for_silent_mounts(self)).await };
         self.healable().is_some()
+            && self.returned.are_accused(&self.children, stand_in).await
+            && self.healable().is_some()
     }
 
     async fn heal(&self, gfid: Gfid, found: SweepKind, job: Job<'_>) -> Result<HealOutcome, Error> {

@@ -57,12 +57,11 @@ impl<K: Hash + Eq, V: Clone, const GENERATION: usize> RecentMap<K, V, GENERATION
         generations.old.remove(key);
     }
 
-    /// Removes the entries whose keys match, and returns them in any order.
-    pub fn take_if(&self, matches: impl Fn(&K) -> bool) -> Vec<(K, V)> {
+    /// Calls `keep` once for each key, in any order, and removes the entries that it rejects. Does not count as a use.
+    pub fn retain(&self, mut keep: impl FnMut(&K, &mut V) -> bool) {
         let Generations { young, old } = &mut *self.generations.lock();
-        let mut taken: HashMap<K, V> = old.extract_if(|key, _| matches(key)).collect();
-        taken.extend(young.extract_if(|key, _| matches(key)));
-        taken.into_iter().collect()
+        old.retain(|key, value| !young.contains_key(key) && keep(key, value));
+        young.retain(keep);
     }
 }
 
@@ -117,10 +116,10 @@ mod tests {
     }
 
     #[test]
-    fn of_a_key_in_both_generations_the_later_value_is_taken() {
+    fn of_a_key_in_both_generations_the_later_value_decides() {
         let map = RecentMap::<u8, &str, 2>::default();
         [(1, "early"), (2, "other"), (1, "late")].into_iter().for_each(|(key, value)| map.insert(key, value));
-        assert_eq!(map.take_if(|key| *key == 1), [(1, "late")]);
+        map.retain(|_, value| *value != "late");
         assert_eq!((map.get(&1), map.get(&2)), (None, Some("other")));
     }
 

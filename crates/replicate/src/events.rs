@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
+use mortar_logic::replicate::accounts::Packed as _;
 use mortar_logic::replicate::outage::{Next, Outage};
 use mortar_set::children::Children;
 use mortar_set::locks::METADATA_START;
 use mortar_set::locks::kept::LockKind;
 use mortar_set::settled::Settled;
-use mortar_types::fop::Getxattr;
-use mortar_types::{ChildSet, Context, Gfid, Recalled, SubvolId, Upcall, UpcallSink, keys};
+use mortar_types::fop::{Getxattr, Ipc};
+use mortar_types::{ChildSet, Context, Dict, DiskSession, Fops, Gfid, Recalled, SubvolId, Upcall, UpcallSink, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -91,6 +92,19 @@ impl Connections {
         if !self.settled.is_so() {
             self.hold_for(self.settle_max);
         }
+        self.tell_accounted();
+    }
+
+    /// Tells the bricks which power cuts this client has dealt with. After any other, a healer accuses in its place.
+    fn tell_accounted(&self) {
+        let xdata = Some(Dict::new().with(keys::SESSIONS, DiskSession::pack(&self.children.accounted_sessions())));
+        // GlusterFS's bricks would log the request as an error.
+        let listens = |child: &Arc<dyn Fops>| child.is_up() && child.abilities().disk_session.is_some();
+        for child in self.children.ids().map(|id| Arc::clone(self.children.get(id))).filter(listens) {
+            let request = Ipc { op: keys::IPC_ACCOUNTED, xdata: xdata.clone() };
+            // A brick that misses it is told again when it is back.
+            self.runtime.spawn(async move { drop(child.fop(&Context::default(), request).await) });
+        }
     }
 
     /// Holds operations back for at most `time`.
@@ -147,6 +161,7 @@ impl Connections {
             outage.back(id, now + others_tell, now);
             outage.waiting().or(self.children.up())
         };
+        self.tell_accounted();
         if !others_tell.is_zero() {
             // Mark doubtful changes now, so that other clients see the marks before they use the child.
             self.settle_doubts(there);

@@ -281,6 +281,15 @@ impl Children {
         self.all[id].awaits_accusations.store(false, Ordering::Release);
     }
 
+    /// The sessions of the children's disks, except those of the children that are yet to be accused.
+    pub fn accounted_sessions(&self) -> Vec<DiskSession> {
+        let accounted = |child: &Child| {
+            let session = child.disk_session.lock();
+            session.filter(|_| !child.awaits_accusations.load(Ordering::Acquire))
+        };
+        self.all.iter().filter_map(|(_, child)| accounted(child)).collect()
+    }
+
     /// Whether a recent power cut may have left a name on one copy only, with no mark and no quorum to say which copy
     /// is right. Such a name counts as existing.
     pub fn may_be_uneven(&self) -> bool {

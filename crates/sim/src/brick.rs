@@ -11,7 +11,7 @@ use mortar_brick::upcall::{self, BACK_WITHIN, Newcomer, PromiseLayer};
 use mortar_fakes::disk::Disk;
 use mortar_logic::locks::{Config, MountId};
 use mortar_types::{
-    ClientId, Context, Errno, Fops, Outcome, PROMISED_FOR, Pid, Reply, Request, Upcall, UpcallSink, keys,
+    ClientId, Context, DiskSession, Errno, Fops, Outcome, PROMISED_FOR, Pid, Reply, Request, Upcall, UpcallSink, keys,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -118,6 +118,10 @@ impl Brick {
     /// A new id for a client, which stays the same across its connections.
     pub fn new_mount(&self) -> u64 {
         self.next_mount.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(crate) fn disk_session(&self) -> DiskSession {
+        DiskSession::named(&format!("{} {}", self.id, self.disk.session()))
     }
 
     pub fn is_running(&self) -> bool {

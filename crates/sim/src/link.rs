@@ -13,8 +13,8 @@ use mortar_client::sole::SoleStatus;
 use mortar_fakes::rng::Rng;
 use mortar_types::fop::{Ipc, Open, Opendir, Release};
 use mortar_types::{
-    Belief, ClientId, Context, Dict, Errno, Fd, FopKind, Gfid, Outcome, RecallGuard, Recalled, Reply, Request, Upcall,
-    UpcallSink, Value, keys,
+    Belief, ClientId, Context, Dict, DiskSession, Errno, Fd, FopKind, Gfid, Outcome, RecallGuard, Recalled, Reply,
+    Request, Upcall, UpcallSink, Value, keys,
 };
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -72,6 +72,8 @@ pub struct Link {
     has_missed_folder: AtomicBool,
     /// The volume's gfid of the directory that the client mounts.
     root_gfid: Mutex<Gfid>,
+    /// What the brick has said in the last handshake. A client does not learn of a power cut before that.
+    disk_session: Mutex<DiskSession>,
     /// When the link was up for the first time, in ms.
     pub(crate) first_up: std::sync::OnceLock<u64>,
     standing: SoleStatus,
@@ -139,6 +141,7 @@ impl Link {
             ended: AtomicBool::new(false),
             has_missed_folder: AtomicBool::new(false),
             root_gfid: Mutex::new(Gfid::ROOT),
+            disk_session: Mutex::new(brick.disk_session()),
             first_up: std::sync::OnceLock::new(),
             standing: SoleStatus::default(),
             standstill: Standstill::default(),
@@ -383,6 +386,7 @@ impl Link {
             });
             return false;
         }
+        *self.disk_session.lock() = self.brick.disk_session();
         let files: Vec<(i64, OpenFile)> = {
             let mut state = self.state.lock();
             state.session = Some(session);

@@ -43,7 +43,7 @@ impl Event {
 
     /// Whether clients may have to go on without a copy.
     pub(crate) const fn takes_a_copy(self) -> bool {
-        !matches!(self, Self::StalledDisk | Self::KillMount | Self::Admin)
+        !matches!(self, Self::StalledDisk | Self::KillMount | Self::PauseMount | Self::Admin)
     }
 
     /// Adds the kind of fault by which the checks know what this event may cause.

@@ -1,6 +1,6 @@
 //! What the bricks behind a layer have said of themselves when the client connected.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use xxhash_rust::xxh64::xxh64;
 
 use crate::Gfid;
 
@@ -47,10 +47,8 @@ impl Abilities {
 pub struct DiskSession(pub u64);
 
 impl DiskSession {
-    /// From the name that the brick gives it.
+    /// From the name that the brick gives it. The number is sent to other processes, so all versions must agree on it.
     pub fn named(name: &str) -> Self {
-        let mut hasher = DefaultHasher::new();
-        name.hash(&mut hasher);
-        Self(hasher.finish())
+        Self(xxh64(name.as_bytes(), 0))
     }
 }

@@ -110,6 +110,16 @@ pub const ROSTER: &str = "mortar.roster";
 pub const IPC_ROSTER: i32 = 0x6d6f_000d;
 /// IPC's `op` by which a mount that ends says that each of its changes is synced on all copies, or marked.
 pub const IPC_HANDED_OVER: i32 = 0x6d6f_000e;
+/// IPC's `op` by which a mount says that it has accounted for these [`SESSIONS`] of its bricks' disks. A healer says it
+/// for the [`MOUNT`] in whose place it has done so.
+pub const IPC_ACCOUNTED: i32 = 0x6d6f_000f;
+pub const SESSIONS: &str = "mortar.sessions";
+pub const MOUNT: &str = "mortar.mount";
+/// IPC's `op` that asks which mounts have accounted for which of these [`SESSIONS`]. [`ANSWERS`] holds `mortar_logic`'s
+/// `Account`s.
+pub const IPC_ACCOUNTS: i32 = 0x6d6f_0010;
+/// IPC's `op` by which a healer asks for the last changes of a [`MOUNT`]. [`ANSWERS`] holds `mortar_logic`'s `Change`s.
+pub const IPC_LAST_CHANGES: i32 = 0x6d6f_0011;
 /// IPC's `op` by which a client passes [`crate::Upcall::Silent`] on to all bricks, and the key of the process's id.
 pub const IPC_SILENT: i32 = 0x6d6f_0007;
 pub const SILENT: &str = "mortar.silent";

@@ -1,13 +1,15 @@
-//! Marks the latest changes of a mount that has gone without handing them over, so that a heal compares their copies
-//! (ADR 10). [`mortar_logic::replicate::recent_changes`] decides which these are.
+//! The latest changes of a mount that cannot answer for them itself (ADR 10). If it has gone without handing them over,
+//! the brick marks them, so that a heal compares their copies. If it misses another brick's power cut, a healer asks for
+//! them. [`mortar_logic::replicate::recent_changes`] decides which these are.
 
 use std::sync::Weak;
 use std::time::Duration;
 
 use mortar_logic::locks::MountId;
+use mortar_logic::replicate::accounts::{Account, Change, Packed as _, SESSIONS_MAX};
 use mortar_logic::replicate::changelog::Changelog;
-use mortar_types::fop::{Xattrop, XattropOp};
-use mortar_types::{ClientId, Context, Dict, Errno, Gfid, Pid, Value, keys};
+use mortar_types::fop::{AckReply, Ipc, Xattrop, XattropOp};
+use mortar_types::{ClientId, Context, Dict, DiskSession, Errno, Gfid, Outcome, Pid, Reply, Value, keys};
 
 use super::PromiseLayer;
 
@@ -21,11 +23,36 @@ impl PromiseLayer {
         self.options.read().is_replica.then(|| self.clients.read().get(&client)?.mount).flatten()
     }
 
-    /// See [`keys::IPC_HANDED_OVER`].
-    pub(super) fn forget_changes_of(&self, client: ClientId) {
-        if let Some(mount) = self.remembered_as(client) {
-            self.recent.take(mount, self.started.elapsed());
+    /// Answers the IPCs from [`keys::IPC_HANDED_OVER`] to [`keys::IPC_LAST_CHANGES`].
+    pub(super) fn answer_about_mounts(&self, client: ClientId, ipc: Ipc) -> Outcome<Reply> {
+        let xdata = ipc.xdata.unwrap_or_default();
+        let sessions = xdata.get_bytes(keys::SESSIONS).and_then(|bytes| DiskSession::unpack(bytes));
+        let sessions = sessions.filter(|sessions| sessions.len() <= SESSIONS_MAX).ok_or(Errno::EINVAL);
+        let other = xdata.get_u64(keys::MOUNT).map(MountId);
+        let is_healer = self.clients.read().get(&client).is_some_and(|client| client.activity.is_none());
+        let mut answers = None;
+        match (ipc.op, self.remembered_as(client), other) {
+            (.., Some(_)) if !is_healer => return Err(Errno::EPERM.into()),
+            (keys::IPC_HANDED_OVER, Some(own), _) => self.forget_mount(own),
+            (keys::IPC_ACCOUNTED, Some(own), _) => self.accounts.lock().hear(own, &sessions?),
+            (keys::IPC_ACCOUNTED, _, Some(other)) => self.accounts.lock().settle(other, &sessions?),
+            (keys::IPC_LAST_CHANGES, _, Some(other)) => answers = Some(Change::pack(&self.recent.last_of(other))),
+            (keys::IPC_ACCOUNTS, ..) => {
+                let sessions = sessions?;
+                if is_healer {
+                    let outlived = self.accounts.lock().outlived(&sessions, self.started.elapsed());
+                    outlived.into_iter().for_each(|mount| self.forget_mount(mount));
+                }
+                answers = Some(Account::pack(&self.accounts.lock().of(&sessions)));
+            }
+            _ => {}
         }
+        Ok(AckReply { xdata: answers.map(|answers| Dict::new().with(keys::ANSWERS, answers)) }.into())
+    }
+
+    fn forget_mount(&self, mount: MountId) {
+        self.accounts.lock().forget(mount);
+        self.recent.forget(mount);
     }
 
     /// To be called when a connection of the mount has ended.
@@ -54,7 +81,11 @@ impl PromiseLayer {
         if self.clients.read().values().any(|client| client.mount == Some(mount)) {
             return Vec::new();
         }
-        let marks = self.recent.take(mount, self.started.elapsed());
+        let now = self.started.elapsed();
+        let (marks, is_kept) = (self.recent.marks_for(mount, now), self.accounts.lock().lose(mount, now));
+        if !is_kept {
+            self.forget_mount(mount);
+        }
         if !marks.is_empty() {
             cov_mark::hit!(brick_marks_the_changes_of_a_lost_mount);
             tracing::info!(count = marks.len(), "a mount is lost: the copies of its last changes are compared");

@@ -25,7 +25,7 @@
 //! telling        sends recalls and waits for their answers (recalls is the table of unanswered ones)
 //! sole, claims   the only client of the brick; the only client of an inode
 //! evictions      clients that are silent or away, and the changes that they may no longer make
-//! lost_mounts    marks the last changes of a mount that is gone
+//! lost_mounts    the last changes of a mount that is gone, or has missed a power cut
 //! orphans        changes that are still running when their client is given up
 //! moved_files    tells mounts that an open file has moved to another subvolume
 //! removed_files  asks the store to keep removed files that a client may still open
@@ -55,6 +55,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use mortar_logic::changes::{Changes, Watch};
 use mortar_logic::locks::MountId;
+use mortar_logic::replicate::accounts::Accounts;
 use mortar_logic::replicate::recent_changes::RecentChanges;
 use mortar_rpc::unbroken::Unbroken;
 use mortar_types::fop::{AckReply, LockType, Lookup};
@@ -209,6 +210,7 @@ pub struct PromiseLayer {
     orphans: Orphans,
     tombstones: Tombstones,
     recent: RecentChanges,
+    accounts: Mutex<Accounts>,
     changes: Arc<Changes>,
     started: Instant,
     /// This layer, for tasks that are spawned in the background.
@@ -229,6 +231,7 @@ impl PromiseLayer {
             recalls: Recalls::default(),
             tombstones: Tombstones::default(),
             recent: RecentChanges::default(),
+            accounts: Mutex::default(),
             sole: SoleClient::default(),
             claims: Claims::new(options.inodes_max.min(KEPT_MAX)),
             evictions: Evictions::default(),
@@ -507,9 +510,8 @@ impl Fops for PromiseLayer {
                 self.heed_report(Bytes::copy_from_slice(process.ok_or(Errno::EINVAL)?)).await;
                 Ok(AckReply { xdata: None }.into())
             }
-            Request::Ipc(ipc) if ipc.op == keys::IPC_HANDED_OVER => {
-                self.forget_changes_of(ctx.client);
-                Ok(AckReply { xdata: None }.into())
+            Request::Ipc(ipc) if matches!(ipc.op, keys::IPC_HANDED_OVER..=keys::IPC_LAST_CHANGES) => {
+                self.answer_about_mounts(ctx.client, ipc)
             }
             // A client registers the xattrs that it caches. Changes of all xattrs are reported, so there is nothing to
             // remember.

@@ -126,17 +126,27 @@ impl NameHeal<'_> {
         Ok(if plan.is_nothing() { Decided::Right } else { Decided::Heal(plan) })
     }
 
-    /// The directory's direction, unless that would destroy an inode which the source has only lost in a power cut.
+    /// The directory's direction, unless that would destroy an inode which the source has only lost in a power cut, or undo
+    /// what a client has done to this name on a copy that was accused only tentatively.
     async fn own_direction(&self, found: &NameOnCopies) -> Result<EntryDecision, Error> {
-        if let EntryDecision::Follow { source: lacking, .. } = *self.direction
+        let (session, set) = (self.session, self.session.set);
+        let source = if let EntryDecision::Follow { source: lacking, .. } = *self.direction
             && let Some((source, gfid)) = survivor(lacking, self.uneven, &found.seen)
-            && self.session.exists(lacking, gfid).await?.is_none()
+            && session.exists(lacking, gfid).await?.is_none()
         {
             cov_mark::hit!(name_that_the_source_has_lost_stays);
-            let sources = ChildSet::only(source);
-            return Ok(EntryDecision::Follow { source, sources, sinks: self.session.there.minus(sources) });
-        }
-        Ok(*self.direction)
+            source
+        } else if let EntryDecision::Merge { right, .. } = *self.direction
+            && let Some(used) =
+                right.first().filter(|_| set.quorum.is_none() && right.len() == 1 && set.all().len() == 2)
+            && (!set.granular || has_changed(session, used, self.dir, self.name).await?)
+        {
+            used
+        } else {
+            return Ok(*self.direction);
+        };
+        let sources = ChildSet::only(source);
+        Ok(EntryDecision::Follow { source, sources, sinks: session.there.minus(sources) })
     }
 
     /// The removal of a name that a merge must not bring back. If each copy in turn has missed changes of the directory,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mortar_heal::ReplicaSet;
 use mortar_heal::sweep::{Progress, full_sweep};
-use mortar_logic::replicate::changelog::{Changelog, Slot};
+use mortar_logic::replicate::changelog::{Changelog, Slot, TENTATIVE};
 use mortar_set::SetLayer as _;
 use mortar_types::fop::{Xattrop, XattropOp};
 use mortar_types::{Context, Fops, Gfid, SubvolMap};
@@ -89,5 +89,33 @@ async fn a_client_that_uses_the_brick_alone_reads_no_zeros_and_splits_nothing() 
             fops += 1;
         }
         assert!(fops > 5, "{lost:?}: the heal was interrupted at {fops} steps");
+    }
+}
+
+#[tokio::test]
+async fn a_name_that_is_removed_on_the_brick_alone_stays_away() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    let set = ReplicaSet { is_witnessed: true, ..cluster.set() };
+    let (files, first): (_, Arc<dyn Fops>) = (Files(&cluster.client.top), cluster.bricks[0].connect());
+    files.create("removed", TEXT).await.unwrap();
+    Files(&first).create("lost", TEXT).await.unwrap();
+    let pending = vec![Changelog::CLEAN, Changelog([TENTATIVE, 0, TENTATIVE])].into();
+    let dict = Some(set.keys.xattrop(&pending, Changelog::CLEAN));
+    first
+        .fop(&Context::default(), Xattrop { gfid: Gfid::ROOT, op: XattropOp::AddArray, dict, xdata: None })
+        .await
+        .unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.down(0);
+    files.unlink("removed").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    assert_eq!(full_sweep(&set, &Progress::default()).await.unwrap().left, []);
+    for brick in &cluster.bricks {
+        let brick: Arc<dyn Fops> = brick.connect();
+        assert!(Files(&brick).stat("removed").await.is_err());
+        assert_eq!(Files(&brick).read("lost").await.unwrap(), TEXT);
     }
 }

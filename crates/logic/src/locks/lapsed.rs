@@ -17,7 +17,7 @@ const RECLAIMS_FOR: Duration = Duration::from_secs(90);
 const REMEMBERED_MAX: usize = 16_384;
 
 /// Identifies a mount, with the same number on all of its connections and for all processes of a brick.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct MountId(pub u64);
 
 impl MountId {

@@ -5,13 +5,13 @@
 
 use mortar_types::{Dict, SubvolId, SubvolMap, Value, keys};
 
-/// The count with which a heal accuses one of two copies with a witness, if it restores there what a power cut has
+/// The count with which a heal accuses one of two copies, if it restores there what a power cut has
 /// taken. That was never synced, and clients may still use the copy alone. If one then accuses the other copy, its
 /// accusation wins. Any further accusation changes the count, and so makes it an ordinary one.
 pub const TENTATIVE: u32 = 0x0100_0001;
 
 /// Which counter an operation moves.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Slot {
     /// Contents of a file. On a directory: "needs a full crawl".
     Data = 0,

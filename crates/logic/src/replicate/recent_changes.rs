@@ -1,14 +1,15 @@
-//! What a brick remembers of each mount's latest changes, in case the mount is lost.
+//! What a brick remembers of each mount's latest changes, in case the mount is lost or misses a power cut.
 //!
 //! Some changes have no mark once they are answered: names, attributes, appends and truncations. Only their mount knows
-//! that a power cut may take them from one copy, or that they have not reached all. A write within a file is left out:
-//! its dirty mark stays until it is synced.
+//! that a power cut may take them from one copy, or that they have not reached all. A write within a file keeps its dirty
+//! mark until it is synced, but that does not say which copy has lost it.
 
 use std::time::Duration;
 
 use mortar_types::open_flags::O_TRUNC;
 use mortar_types::{COMMITTED_AFTER, Effect, Gfid, HANDED_OVER_AFTER, Reply, Request};
 
+use super::accounts::Change;
 use super::changelog::{Changelog, Slot};
 use super::roster::has_other_counters;
 use crate::locks::MountId;
@@ -17,7 +18,7 @@ use crate::recent::RecentMap;
 /// So many of the latest changed inodes are remembered at least.
 const GENERATION: usize = 131_072;
 /// How long a mount may be the only one to know that a copy has lost a change.
-const UNSYNCED_FOR: Duration = COMMITTED_AFTER.saturating_add(HANDED_OVER_AFTER);
+pub(super) const UNSYNCED_FOR: Duration = COMMITTED_AFTER.saturating_add(HANDED_OVER_AFTER);
 /// The same after this brick has synced the change: the mount may still be waiting for another copy.
 const SYNCED_FOR: Duration = Duration::from_secs(10);
 /// The time that a brick takes at most to notice that a mount's host is gone.
@@ -25,17 +26,37 @@ const NOTICED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Times count from any fixed moment.
 #[derive(Default)]
-pub struct RecentChanges(RecentMap<(MountId, Gfid, Slot), LastChange, GENERATION>);
+pub struct RecentChanges(RecentMap<(MountId, Gfid, ChangeKind), LastChange, GENERATION>);
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum ChangeKind {
+    /// Of a file, or the names of a directory.
+    Contents,
+    /// A write within a file.
+    Overwrite,
+    Attributes,
+}
+
+impl ChangeKind {
+    const fn slot(self) -> Slot {
+        match self {
+            Self::Contents | Self::Overwrite => Slot::Data,
+            Self::Attributes => Slot::Metadata,
+        }
+    }
+}
 
 #[derive(Clone, Copy)]
 struct LastChange {
     second: u32,
     is_synced: bool,
+    /// The brick has set a dirty mark for it, because the mount was lost.
+    is_marked: bool,
 }
 
 impl LastChange {
     fn new(now: Duration, is_synced: bool) -> Self {
-        Self { second: u32::try_from(now.as_secs()).unwrap_or(u32::MAX), is_synced }
+        Self { second: u32::try_from(now.as_secs()).unwrap_or(u32::MAX), is_synced, is_marked: false }
     }
 
     fn at(self) -> Duration {
@@ -47,12 +68,12 @@ impl LastChange {
     }
 }
 
-/// What a request changes if it succeeds. On a directory, [`Slot::Data`] stands for all names.
+/// What a request changes if it succeeds.
 #[derive(Clone, Copy)]
 pub struct BegunChange {
     mount: MountId,
     inodes: [Option<Gfid>; 2],
-    slot: Slot,
+    kind: ChangeKind,
     /// It is a CREATE that empties a file which exists.
     truncates: bool,
 }
@@ -65,50 +86,83 @@ impl RecentChanges {
             Request::Write(write) => write.then_sync.as_ref().map(|_| write.gfid),
             _ => None,
         };
-        if let Some(key) = synced.map(|gfid| (mount, gfid, Slot::Data))
-            && self.0.get(&key).is_some_and(|last| !last.is_synced && now <= last.counts_until())
-        {
-            self.0.insert(key, LastChange::new(now, true));
+        for kind in [ChangeKind::Contents, ChangeKind::Overwrite] {
+            if let Some(key) = synced.map(|gfid| (mount, gfid, kind))
+                && self.0.get(&key).is_some_and(|last| !last.is_synced && now <= last.counts_until())
+            {
+                self.0.insert(key, LastChange::new(now, true));
+            }
         }
-        let (inodes, slot) = match request.effect() {
-            Effect::Marks if has_other_counters(request) => ([request.gfid(), None], Slot::Metadata),
+        let (inodes, kind) = match request.effect() {
+            Effect::Marks if has_other_counters(request) => ([request.gfid(), None], ChangeKind::Attributes),
             Effect::Reads | Effect::Marks | Effect::Unserved => return None,
-            Effect::Contents => ([request.gfid(), None], Slot::Data),
-            Effect::Attributes | Effect::Xattrs => ([request.gfid(), None], Slot::Metadata),
+            Effect::Contents => ([request.gfid(), None], ChangeKind::Contents),
+            Effect::Attributes | Effect::Xattrs => ([request.gfid(), None], ChangeKind::Attributes),
             Effect::Creates | Effect::Links | Effect::Removes | Effect::Renames => {
-                (<[_; 2]>::from(request.made_and_removed()).map(|name| name.map(|(dir, _)| dir)), Slot::Data)
+                (<[_; 2]>::from(request.made_and_removed()).map(|name| name.map(|(dir, _)| dir)), ChangeKind::Contents)
             }
         };
         let truncates = matches!(request, Request::Create(create) if create.flags & O_TRUNC != 0);
-        Some(BegunChange { mount, inodes, slot, truncates })
+        Some(BegunChange { mount, inodes, kind, truncates })
     }
 
     /// To be called when the change has succeeded.
     pub fn end(&self, begun: BegunChange, reply: &Reply, now: Duration) {
-        let note = |gfid, is_synced| self.0.insert((begun.mount, gfid, begun.slot), LastChange::new(now, is_synced));
+        let note = |gfid, kind, is_synced| self.0.insert((begun.mount, gfid, kind), LastChange::new(now, is_synced));
+        let mut kind = begun.kind;
         match reply {
-            Reply::WriteReply(write) if write.is_synced || write.post.size == write.pre.size => return,
+            Reply::WriteReply(write) if write.is_synced => return,
+            Reply::WriteReply(write) if write.post.size == write.pre.size => kind = ChangeKind::Overwrite,
             Reply::CreateReply(new) if new.done.has_contents || begun.truncates => {
-                note(new.stat.gfid, new.done.is_synced);
+                note(new.stat.gfid, kind, new.done.is_synced);
             }
             _ => {}
         }
-        begun.inodes.into_iter().flatten().for_each(|gfid| note(gfid, false));
+        begun.inodes.into_iter().flatten().for_each(|gfid| note(gfid, kind, false));
     }
 
-    /// Forgets a mount's changes. Returns the dirty marks that they need if the mount is lost, ordered by inode.
-    pub fn take(&self, mount: MountId, now: Duration) -> Vec<(Gfid, Changelog)> {
-        let mut changes = self.0.take_if(|(by, ..)| *by == mount);
-        // The mount may have died just after its last change, however late the brick has noticed it.
-        let last = changes.iter().map(|(_, change)| change.at()).max().unwrap_or_default();
-        let lived_until = last.max(now.saturating_sub(NOTICED_WITHIN));
-        changes.retain(|(_, change)| lived_until <= change.counts_until());
-        changes.sort_unstable_by_key(|((_, gfid, _), _)| *gfid);
-        let marks = changes.chunk_by(|((_, one, _), _), ((_, other, _), _)| one == other).map(|of_inode| {
-            let slots = of_inode.iter().map(|((.., slot), _)| Changelog::in_slot(*slot, 1));
-            (of_inode[0].0.1, slots.fold(Changelog::CLEAN, Changelog::plus))
+    pub fn forget(&self, mount: MountId) {
+        self.0.retain(|(by, ..), _| *by != mount);
+    }
+
+    /// The changes that a copy may lack if it has lost its power since the mount's last one, in order.
+    pub fn last_of(&self, mount: MountId) -> Vec<Change> {
+        self.select(mount, |_, _| true)
+    }
+
+    /// The dirty marks that the changes of a lost mount need, ordered by inode. Each change is marked once.
+    pub fn marks_for(&self, mount: MountId, now: Duration) -> Vec<(Gfid, Changelog)> {
+        let changes = self.select(mount, |kind, last| {
+            // The mount may have died just after its last change, however late the brick has noticed it.
+            let counts = now.saturating_sub(NOTICED_WITHIN) <= last.counts_until();
+            counts && kind != ChangeKind::Overwrite && !std::mem::replace(&mut last.is_marked, true)
+        });
+        let marks = changes.chunk_by(|one, other| one.gfid == other.gfid).map(|of_inode| {
+            let slots = of_inode.iter().map(|change| Changelog::in_slot(change.slot, 1));
+            (of_inode[0].gfid, slots.fold(Changelog::CLEAN, Changelog::plus))
         });
         marks.collect()
+    }
+
+    /// Drops the changes that no longer counted at the mount's last one. Returns those of the rest that are `wanted`.
+    fn select(&self, mount: MountId, mut wanted: impl FnMut(ChangeKind, &mut LastChange) -> bool) -> Vec<Change> {
+        let (mut lived_until, mut changes) = (Duration::ZERO, Vec::new());
+        self.0.retain(|(by, ..), last| {
+            if *by == mount {
+                lived_until = lived_until.max(last.at());
+            }
+            true
+        });
+        self.0.retain(|&(by, gfid, kind), last| {
+            let counts = lived_until <= last.counts_until();
+            if by == mount && counts && wanted(kind, last) {
+                changes.push(Change { gfid, slot: kind.slot() });
+            }
+            by != mount || counts
+        });
+        changes.sort_unstable();
+        changes.dedup();
+        changes
     }
 }
 
@@ -142,7 +196,7 @@ mod tests {
     }
 
     fn marked(recent: &RecentChanges, second: u64) -> Vec<Gfid> {
-        recent.take(MOUNT, Duration::from_secs(second)).into_iter().map(|(gfid, _)| gfid).collect()
+        recent.marks_for(MOUNT, Duration::from_secs(second)).into_iter().map(|(gfid, _)| gfid).collect()
     }
 
     #[test]
@@ -155,10 +209,23 @@ mod tests {
         let rename =
             Rename { old_parent: from, new_parent: to, old_name: "a".into(), new_name: "b".into(), xdata: None };
         perform(&recent, 0, rename, done());
-        assert_eq!(recent.take(MountId(2), Duration::ZERO), []);
+        assert_eq!(recent.marks_for(MountId(2), Duration::ZERO), []);
         let marks = [(from, CONTENTS), (to, CONTENTS), (FILE, Changelog([1, 1, 0]))];
-        assert_eq!(recent.take(MOUNT, Duration::ZERO), marks);
-        assert_eq!(recent.take(MOUNT, Duration::ZERO), []);
+        assert_eq!(recent.marks_for(MOUNT, Duration::ZERO), marks);
+        assert_eq!(recent.marks_for(MOUNT, Duration::ZERO), []);
+    }
+
+    #[test]
+    fn the_last_changes_include_overwrites_and_outlast_their_marks() {
+        let recent = RecentChanges::default();
+        write(&recent, 0, Gfid::TRASH, 1);
+        write(&recent, 100, FILE, 1);
+        write(&recent, 100, FILE, 0);
+        write(&recent, 100, OTHER, 0);
+        assert_eq!(marked(&recent, 100), [FILE]);
+        assert_eq!(recent.last_of(MOUNT), [FILE, OTHER].map(|gfid| Change { gfid, slot: Slot::Data }));
+        recent.forget(MOUNT);
+        assert_eq!(recent.last_of(MOUNT), []);
     }
 
     #[test]

@@ -41,6 +41,7 @@ mod script;
 mod service;
 mod sharding;
 mod shared;
+mod silent_mounts;
 mod split_brain;
 mod stalls;
 mod status;

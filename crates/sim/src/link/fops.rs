@@ -8,7 +8,7 @@ use mortar_client::sole;
 use mortar_types::fop::{Open, Release};
 use mortar_types::open_flags::O_APPEND;
 use mortar_types::{
-    Abilities, Context, DiskSession, Errno, Exclusivity, Fd, FopKind, Fops, Gfid, Outcome, Reply, Request, UpcallSink,
+    Abilities, Context, Errno, Exclusivity, Fd, FopKind, Fops, Gfid, Outcome, Reply, Request, UpcallSink, keys,
 };
 use tokio::time::Instant;
 
@@ -58,6 +58,19 @@ impl Link {
         Ok(())
     }
 
+    /// As [`Self::exchange`], but without a latency from the seed or a step in the trace. For messages that every run has,
+    /// and that would give each pinned seed another run. Cuts and pauses hold them up like any other.
+    async fn exchange_unseeded(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        let session = self.state.lock().session.ok_or(Errno::ENOTCONN)?;
+        while self.state.lock().session == Some(session) {
+            if !self.is_silent() && !self.stands_still() {
+                return self.brick.accept(session, ctx.clone(), request).ok_or(Errno::ENOTCONN)?.await;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+        Err(Errno::ENOTCONN.into())
+    }
+
     fn register(&self, file: OpenFile) -> Fd {
         let mut state = self.state.lock();
         let fd = state.next_fd;
@@ -84,6 +97,9 @@ impl Fops for LinkHandle {
                 tokio::spawn(async move { drop(link.exchange(&Context::default(), release.into()).await) });
             }
             return Err(Errno::ENOTCONN.into());
+        }
+        if matches!(&request, Request::Ipc(ipc) if matches!(ipc.op, keys::IPC_ACCOUNTED | keys::IPC_ACCOUNTS)) {
+            return link.exchange_unseeded(ctx, request).await;
         }
         let opening = match &request {
             Request::Open(r) => Some(Some(r.flags & !CREATING_FLAGS)),
@@ -141,8 +157,7 @@ impl Fops for LinkHandle {
 
     fn abilities(&self) -> Abilities {
         let (options, root_gfid) = (&self.0.options, *self.0.root_gfid.lock());
-        let (promises, disk_session) =
-            (options.promises && self.is_up(), Some(DiskSession(self.0.brick.disk.session().into())));
+        let (promises, disk_session) = (options.promises && self.is_up(), Some(*self.0.disk_session.lock()));
         Abilities {
             compounds: options.compounds,
             leads: options.leads,

@@ -130,7 +130,7 @@ fn an_empty_directory_is_neither_hidden_nor_tidied_away() {
 #[test]
 fn a_client_repeats_what_its_lead_could_not_record() {
     cov_mark::check!(strayed_copy_cannot_be_accused);
-    check([64, 89]);
+    check([6_000_181, 6_000_487]);
 }
 
 #[test]
@@ -332,4 +332,10 @@ fn a_copy_that_has_no_layout_yet_makes_up_the_quorum() {
 fn an_outdated_accusation_brings_no_removed_tree_back() {
     cov_mark::check!(tombstones_prove_a_removed_directory);
     check([404_468]);
+}
+
+#[test]
+fn a_power_cut_beside_a_silent_mount_brings_no_removed_name_back() {
+    cov_mark::check!(healer_accuses_for_a_silent_mount);
+    check([5_000_662, 6_000_009, 6_000_163]);
 }
