@@ -96,6 +96,16 @@ pub fn judge(outcomes: &SubvolMap<Outcome>, terms: &Terms) -> Verdict {
     };
     if done.is_empty() {
         let errno = final_errno(errnos());
+        let lost = outcomes.select(|_, outcome| *outcome == Outcome::Failed(Errno::ENOTCONN));
+        let refusing = outcomes.select(|_, outcome| *outcome == Outcome::Failed(errno));
+        if terms.slot == Slot::Entry
+            && is_refusal(errno)
+            && !lost.is_empty()
+            && !terms.quorum.is_met(refusing, outcomes.len())
+        {
+            // A lost copy may have made the change, and too few speak against it to keep a heal from following it.
+            return verdict(Answer::Error(Errno::ENOTCONN), Mark::StayDirty);
+        }
         let symmetric = errno != Errno::ENOTCONN && errnos().all(|other| other == errno);
         // All refused it with the same errno: nothing changed anywhere, so nothing is pending.
         return verdict(Answer::Error(errno), if symmetric { Mark::Clean } else { Mark::StayDirty });
@@ -328,5 +338,14 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn beside_a_lost_copy_only_a_quorum_refuses_a_name() {
+        let (exists, lost) = (Outcome::Failed(Errno::EEXIST), Outcome::Failed(Errno::ENOTCONN));
+        let terms = Terms { slot: Slot::Entry, quorum: Quorum::Auto, good: None, refused: None };
+        let answer = |first| judge(&vec![first, lost, exists].into(), &terms).answer;
+        assert_eq!(answer(Outcome::NotTried), Answer::Error(Errno::ENOTCONN));
+        assert_eq!(answer(exists), Answer::Error(Errno::EEXIST));
     }
 }
