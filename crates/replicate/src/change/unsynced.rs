@@ -286,7 +286,11 @@ impl Unsynced {
             None => {}
         }
         if gfid == ANY_INODE || evidence.is_removed {
-            // There is nothing to mark.
+            // No copy is to be accused. But if all have lost power, the directory may be back on them in different states.
+            if evidence.is_removed && !forgotten.attributes.by.is_empty() && forgotten.attributes.kept.is_empty() {
+                cov_mark::hit!(removed_directory_is_compared_after_a_blackout);
+                self.doubt(gfid, ChangedAspect::Attributes);
+            }
             changes.drop_forgetful(&sessions);
             if !forgotten.contents.kept.and(witnesses).is_empty() {
                 evidence.rescue = evidence.rescue.max(Rescue::Accused);
