@@ -23,7 +23,9 @@ pub(super) async fn call(child: &Arc<Subvol>, ctx: &Context, mut request: Reques
         _ => {}
     }
     let lists = matches!(request, Request::Getxattr(_) | Request::Fgetxattr(_));
-    let mut reply = child.call(ctx, request).await?;
+    let is_unguarded = ctx.takes_volfiles && request.effect().changes_names();
+    let unguarded = is_unguarded.then(|| Context { is_unguarded, ..ctx.clone() });
+    let mut reply = child.call(unguarded.as_ref().unwrap_or(ctx), request).await?;
     if lists {
         hide_own_keys(ctx, &mut reply);
     }

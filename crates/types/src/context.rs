@@ -132,6 +132,8 @@ pub struct Context {
     /// Within a client: the caller can load a newer volfile and retry. A layer that finds signs of one reports it by
     /// [`crate::Failure::is_outdated`], before it has changed anything.
     pub takes_volfiles: bool,
+    /// Beside [`Self::takes_volfiles`]: no layout and no lock of distribute shows this change that the volume has grown.
+    pub is_unguarded: bool,
     /// Within a client: the operation that the call belongs to.
     pub trace: TraceId,
     /// Within a client: no application waits for the reply, so the call may be batched with others.

@@ -23,6 +23,12 @@ impl Failure {
     }
 
     /// See [`Context::takes_volfiles`].
+    pub fn outdated() -> Self {
+        let mut xdata = None;
+        Remarks::of_mut(&mut xdata).is_outdated = true;
+        Self { errno: Errno::ESTALE, xdata }
+    }
+
     pub fn is_outdated(&self) -> bool {
         Remarks::of(self.xdata.as_ref()).is_outdated
     }

@@ -8,7 +8,7 @@ use mortar_logic::distribute::linkto;
 use mortar_logic::distribute::lookup::{NameKind, Pointer, SubvolAnswer, everywhere};
 use mortar_logic::distribute::merge;
 use mortar_types::fop::{Lookup, LookupReply};
-use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, SubvolId, Value, keys};
+use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, SubvolId, Value, keys};
 use tokio::time::Instant;
 
 use crate::namespace::directory::{Directories, Heals, place_for_heal};
@@ -197,6 +197,11 @@ impl Lookups {
         let findings = everywhere(&answers(&set, &replies), hashed);
         match findings.found {
             NameKind::Directory => {
+                if ctx.takes_volfiles && rivals::is_on_leaving_subvolume(&set, &replies) {
+                    // That subvolume may have left the volume, and have a directory that was removed since.
+                    cov_mark::hit!(rival_on_a_leaving_subvolume_asks_for_the_volfile);
+                    return Err(Failure::outdated());
+                }
                 let place = (request.parent, request.name.clone());
                 let replies = match hashed {
                     Some(home) => {

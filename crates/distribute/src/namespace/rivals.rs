@@ -7,8 +7,9 @@ use mortar_types::fop::{LookupReply, Rmdir};
 use mortar_types::{Context, Gfid, Iatt, SubvolId};
 
 use crate::namespace::directory::name_apart;
+use crate::namespace::view::directory_in;
 use crate::state::memory::Dir;
-use crate::state::subvols::Replies;
+use crate::state::subvols::{Replies, Subvols};
 use crate::steps::links;
 use crate::steps::own_requests::internal_xdata;
 use crate::steps::replaced::Mark;
@@ -27,6 +28,12 @@ pub(super) fn hidden_file(replies: &Replies<LookupReply>, home: SubvolId) -> Opt
     };
     let files = || replies.ids().filter_map(|id| Some((id, found(id).filter(is_plain)?.stat)));
     files().find(|(_, stat)| stat.gfid != shown).filter(|_| files().any(|(_, stat)| stat.gfid == shown))
+}
+
+/// Whether a subvolume that is being removed has another directory of the name than some other subvolume.
+pub(super) fn is_on_leaving_subvolume(set: &Subvols, replies: &Replies<LookupReply>) -> bool {
+    let directories = || replies.iter().filter_map(|(id, reply)| Some((id, directory_in(reply)?)));
+    directories().any(|(id, old)| set.is_decommissioned(id) && directories().any(|(_, other)| other != old))
 }
 
 /// Renames the file of `stat` on the subvolume `at` to `NAME.GFID`.

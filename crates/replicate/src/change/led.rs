@@ -190,7 +190,7 @@ pub(crate) fn stay_if_shared<'a>(led: &Outcome<Reply>, locks: impl IntoIterator<
 
 /// Whoever waits for a change, which may outlast the wait.
 pub(crate) struct Caller {
-    since: Instant,
+    pub(crate) since: Instant,
     /// The caller has stopped waiting.
     pub(crate) is_gone: Arc<AtomicBool>,
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mortar_logic::distribute::assign;
 use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, LayoutSlot, Part};
 use mortar_types::fop::{Lookup, LookupReply, Mkdir, Rename, Rmdir};
-use mortar_types::{Context, Errno, Failure, Gfid, Outcome, Remarks, SubvolId, SubvolMap, TimeFlags, Value, keys};
+use mortar_types::{Context, Errno, Failure, Gfid, Outcome, SubvolId, SubvolMap, TimeFlags, Value, keys};
 
 use super::{Directories, Heals, name_apart, place_on};
 use crate::namespace::heal;
@@ -41,9 +41,7 @@ impl Directories {
             return Ok(view);
         }
         if ctx.takes_volfiles && found.is_torn() {
-            let mut xdata = None;
-            Remarks::of_mut(&mut xdata).is_outdated = true;
-            return Err(Failure { errno: Errno::ESTALE, xdata });
+            return Err(Failure::outdated());
         }
         let (gfid, root) = (view.gfid, internal(ctx));
         let mut view = view;

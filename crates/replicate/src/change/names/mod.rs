@@ -29,7 +29,7 @@ use std::time::Duration;
 use mortar_logic::replicate::name_change::{NameChangeStep, Start};
 use mortar_set::children::Children;
 use mortar_set::locks::gate::Name;
-use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, Iatt, Moment, Outcome, Reply, Request, Value, keys};
+use mortar_types::{ChildSet, Context, Dict, Errno, Failure, Gfid, Iatt, Moment, Outcome, Reply, Request, Value, keys};
 
 use super::Tries;
 use super::led::{Caller, Leads, RepeatId, is_led, is_repeat};
@@ -48,6 +48,9 @@ use opened::require_good_copy;
 use plan::{NamesInOrder, Plan};
 use run::Changed;
 use undo::Undo;
+
+/// While a change waits this long for its locks, a rebalance may have copied its directories to a new replica set.
+const MAY_GROW_WITHIN: Duration = Duration::from_secs(2);
 
 /// A change that is locked, and marked where that is needed.
 struct LockedNames {
@@ -173,6 +176,11 @@ impl NameChanges {
             cov_mark::hit!(change_of_names_has_outlived_its_lock);
             self.marks.lower(&plan, begun.dirty_marks()).await;
             return Err(Errno::ENOTCONN.into());
+        }
+        if ctx.is_unguarded && !is_repeat(&request) && caller.since.elapsed() > MAY_GROW_WITHIN {
+            cov_mark::hit!(late_change_of_names_asks_for_the_volfile);
+            self.marks.lower(&plan, begun.dirty_marks()).await;
+            return Err(Failure::outdated());
         }
         if !plan.victims.is_empty() {
             Box::pin(self.marks.pass_up(&plan, begun.targets)).await?;
