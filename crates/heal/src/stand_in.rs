@@ -90,14 +90,14 @@ impl StandIn<'_> {
         let looks = session.look(change.gfid).await;
         unless_removed(looks.complete())?;
         let is_dir = looks.first().is_some_and(|look| look.stat.is_dir());
-        let arbiters = keepers.filter(|keeper| set.is_arbiter(keeper));
+        let (arbiters, absent) =
+            (session.all().filter(|copy| set.is_arbiter(copy)), session.all().minus(session.there));
+        let keepers = keepers.minus(returned).minus(looks.missing());
         // On a directory, the counter for contents has all names compared.
         let slots = if is_dir && change.slot == Slot::Data { vec![Slot::Entry, Slot::Data] } else { vec![change.slot] };
         // No witness has fenced the returned brick, so a client that uses it alone must win.
         let count = if set.quorum.is_none() { TENTATIVE } else { 1 };
-        for accuser in
-            accusers(keepers.minus(returned).minus(looks.missing()), arbiters, &looks.matrix(slots[0])).iter()
-        {
+        for accuser in accusers(keepers, arbiters, absent, &looks.matrix(slots[0])).iter() {
             for accused in returned.iter() {
                 let is_new = |slot: &Slot| looks.matrix(*slot).count(accuser, accused) == 0;
                 let slots: Vec<_> = slots.iter().copied().filter(is_new).collect();

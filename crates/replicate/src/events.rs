@@ -5,22 +5,21 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use mortar_logic::replicate::accounts::Packed as _;
 use mortar_logic::replicate::outage::{Next, Outage};
 use mortar_set::children::Children;
 use mortar_set::locks::METADATA_START;
 use mortar_set::locks::kept::LockKind;
 use mortar_set::settled::Settled;
-use mortar_types::fop::{Getxattr, Ipc};
-use mortar_types::{ChildSet, Context, Dict, DiskSession, Fops, Gfid, Recalled, SubvolId, Upcall, UpcallSink, keys};
+use mortar_types::fop::Getxattr;
+use mortar_types::{ChildSet, Context, Gfid, Recalled, SubvolId, Upcall, UpcallSink, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::OTHERS_TELL;
 use crate::change::unsynced::Unsynced;
 use crate::inode::Inodes;
 use crate::read::Reader;
 use crate::scheme::KeptLocks;
+use crate::{OTHERS_TELL, accounts};
 
 /// How long operations wait for the other children when the first one is back after all were down.
 const RESETTLE_MAX: Duration = Duration::from_secs(1);
@@ -95,16 +94,8 @@ impl Connections {
         self.tell_accounted();
     }
 
-    /// Tells the bricks which power cuts this client has dealt with. After any other, a healer accuses in its place.
     fn tell_accounted(&self) {
-        let xdata = Some(Dict::new().with(keys::SESSIONS, DiskSession::pack(&self.children.accounted_sessions())));
-        // GlusterFS's bricks would log the request as an error.
-        let listens = |child: &Arc<dyn Fops>| child.is_up() && child.abilities().disk_session.is_some();
-        for child in self.children.ids().map(|id| Arc::clone(self.children.get(id))).filter(listens) {
-            let request = Ipc { op: keys::IPC_ACCOUNTED, xdata: xdata.clone() };
-            // A brick that misses it is told again when it is back.
-            self.runtime.spawn(async move { drop(child.fop(&Context::default(), request).await) });
-        }
+        self.runtime.spawn(accounts::tell(Arc::clone(&self.children)));
     }
 
     /// Holds operations back for at most `time`.
@@ -133,36 +124,55 @@ impl Connections {
         let has_lost_power = self.children.may_have_forgotten(id);
         let owes_accusations = has_lost_power || self.unsynced.owes_accusations();
         let epoch = self.children.epoch(id);
-        if !owes_accusations {
-            self.child_is_back(id, epoch, Duration::ZERO);
+        if !owes_accusations && !self.children.awaits_others(id) {
+            self.child_is_accused(id, epoch);
+            self.child_is_back(id, epoch, None);
             return;
         }
         // The other children serve requests until this one has been accused.
         let connections = Arc::clone(self);
         self.runtime.spawn(async move {
-            connections.unsynced.accuse_returned(id).await;
-            connections.child_is_back(id, epoch, if has_lost_power { OTHERS_TELL } else { Duration::ZERO });
-            connections.unsynced.sync_accusers().await;
+            let Self { children, unsynced, .. } = &*connections;
+            if owes_accusations {
+                unsynced.accuse_returned(id).await;
+            }
+            connections.child_is_accused(id, epoch);
+            let told = has_lost_power.then(|| Instant::now() + OTHERS_TELL);
+            let back = async {
+                if children.awaits_others(id) {
+                    accounts::wait_for_others(children, id, epoch).await;
+                }
+                connections.child_is_back(id, epoch, told);
+            };
+            futures::future::join(back, unsynced.sync_accusers()).await;
         });
     }
 
-    /// Records that a returned child has been accused. `others_tell`: how long other
-    /// clients may need for their own accusations.
-    fn child_is_back(self: &Arc<Self>, id: SubvolId, epoch: u64, others_tell: Duration) {
+    /// Records that this client has accused a returned child, unless that has gone down again.
+    fn child_is_accused(&self, id: SubvolId, epoch: u64) {
+        let _outage = self.outage.lock();
+        if self.children.epoch(id) == epoch {
+            self.unsynced.child_is_told(id);
+            self.children.note_accused(id);
+            self.tell_accounted();
+        }
+    }
+
+    /// Records that all mounts have accused a returned child, as far as the bricks know. `told`: after a power cut, the
+    /// time that is left to the mounts of which they know nothing.
+    fn child_is_back(self: &Arc<Self>, id: SubvolId, epoch: u64, told: Option<Instant>) {
         let there = {
             let mut outage = self.outage.lock();
             // The child may have gone down again.
             if self.children.epoch(id) != epoch {
                 return;
             }
-            self.unsynced.child_is_told(id);
-            self.children.note_accused(id);
+            self.children.note_accused_by_others(id);
             let now = self.began.elapsed();
-            outage.back(id, now + others_tell, now);
+            outage.back(id, told.map_or(now, |told| told - self.began), now);
             outage.waiting().or(self.children.up())
         };
-        self.tell_accounted();
-        if !others_tell.is_zero() {
+        if told.is_some() {
             // Mark doubtful changes now, so that other clients see the marks before they use the child.
             self.settle_doubts(there);
         }

@@ -25,6 +25,7 @@
 //! `children`, `fds` and `locks` are those of [`mortar_set`].
 #![forbid(unsafe_code)]
 
+mod accounts;
 mod change;
 mod changelogs;
 mod data_marks;
@@ -84,7 +85,7 @@ pub use options::{Options, OptionsError};
 pub use read::split_brain::SplitBrain;
 pub use returned::Returned;
 
-/// After a power cut, clients avoid a brick for this long if another copy can serve. Until all clients have recorded what the brick
+/// After a power cut, clients avoid a brick at least this long if another copy can serve. Until all clients have recorded what the brick
 /// may have forgotten, its copy looks as good as the others. Clients look for their bricks every 250 ms, and give each attempt
 /// 600 ms.
 const OTHERS_TELL: std::time::Duration = std::time::Duration::from_secs(2);

@@ -68,6 +68,8 @@ struct Child {
     disk_sessions: AtomicU64,
     /// The disk session has changed, and the child has not been accused of what it may have forgotten.
     awaits_accusations: AtomicBool,
+    /// The disk session is new to this client, and other mounts may not have accused the child yet.
+    awaits_others: AtomicBool,
     reads_pending: AtomicU32,
     /// How long the child takes to answer a read.
     latency: Mutex<Latency>,
@@ -85,6 +87,7 @@ impl Children {
             disk_session: Mutex::new(fops.abilities().disk_session),
             disk_sessions: AtomicU64::new(0),
             awaits_accusations: AtomicBool::new(false),
+            awaits_others: AtomicBool::new(false),
             reads_pending: AtomicU32::new(0),
             latency: Mutex::default(),
             fops,
@@ -193,6 +196,11 @@ impl Children {
         self.all.iter().all(|(_, child)| child.heard_of.load(Ordering::Acquire))
     }
 
+    /// Whether some child has neither connected nor failed to.
+    pub fn is_any_connecting(&self) -> bool {
+        self.all.iter().any(|(_, child)| !child.heard_of.load(Ordering::Acquire) && !child.fops.is_up())
+    }
+
     pub fn is_up(&self, id: SubvolId) -> bool {
         self.up()[id]
     }
@@ -246,6 +254,7 @@ impl Children {
             }
             child.disk_session.lock().clone_from(&same.disk_session.lock());
             child.disk_sessions.store(before.disk_session(id), Ordering::Release);
+            child.awaits_others.store(before.awaits_others(id), Ordering::Release);
             if same.awaits_accusations.load(Ordering::Acquire) {
                 cov_mark::hit!(next_layer_accuses_a_returned_brick);
                 child.awaits_accusations.store(true, Ordering::Release);
@@ -268,7 +277,12 @@ impl Children {
         let child = &self.all[id];
         let Some(now) = child.fops.abilities().disk_session else { return false };
         let mut session = child.disk_session.lock();
-        if session.replace(now).is_some_and(|before| before != now) {
+        let before = session.replace(now);
+        // A brick that has just joined is accused of everything.
+        if before != Some(now) && (before.is_some() || !child.fops.abilities().was_filling) {
+            child.awaits_others.store(true, Ordering::Release);
+        }
+        if before.is_some_and(|before| before != now) {
             child.disk_sessions.fetch_add(1, Ordering::AcqRel);
             child.awaits_accusations.store(true, Ordering::Release);
             *self.power_cut.lock() = Some(Instant::now());
@@ -281,13 +295,24 @@ impl Children {
         self.all[id].awaits_accusations.store(false, Ordering::Release);
     }
 
-    /// The sessions of the children's disks, except those of the children that are yet to be accused.
-    pub fn accounted_sessions(&self) -> Vec<DiskSession> {
-        let accounted = |child: &Child| {
+    /// Whether the child may be back from a power cut of which other mounts have not accused it yet.
+    pub fn awaits_others(&self, id: SubvolId) -> bool {
+        self.all[id].awaits_others.load(Ordering::Acquire)
+    }
+
+    pub fn note_accused_by_others(&self, id: SubvolId) {
+        self.all[id].awaits_others.store(false, Ordering::Release);
+    }
+
+    /// The sessions of the children's disks, except those of the children that are yet to be accused. `None` unless each
+    /// child has told one: a session that this client has never seen would look like a power cut that it has missed.
+    pub fn accounted_sessions(&self) -> Option<Vec<DiskSession>> {
+        let mut accounted = Vec::new();
+        for (_, child) in self.all.iter() {
             let session = child.disk_session.lock();
-            session.filter(|_| !child.awaits_accusations.load(Ordering::Acquire))
-        };
-        self.all.iter().filter_map(|(_, child)| accounted(child)).collect()
+            accounted.extend((!child.awaits_accusations.load(Ordering::Acquire)).then_some((*session)?));
+        }
+        Some(accounted)
     }
 
     /// Whether a recent power cut may have left a name on one copy only, with no mark and no quorum to say which copy

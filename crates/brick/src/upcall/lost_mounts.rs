@@ -37,13 +37,15 @@ impl PromiseLayer {
             (keys::IPC_ACCOUNTED, Some(own), _) => self.accounts.lock().hear(own, &sessions?),
             (keys::IPC_ACCOUNTED, _, Some(other)) => self.accounts.lock().settle(other, &sessions?),
             (keys::IPC_LAST_CHANGES, _, Some(other)) => answers = Some(Change::pack(&self.recent.last_of(other))),
-            (keys::IPC_ACCOUNTS, ..) => {
+            // A healer names the sessions of all bricks. A client, which may be a mover, names the one that it waits for.
+            (keys::IPC_ACCOUNTS, ..) if is_healer && sessions.as_ref().is_ok_and(|sessions| sessions.len() > 1) => {
                 let sessions = sessions?;
-                if is_healer {
-                    let outlived = self.accounts.lock().outlived(&sessions, self.started.elapsed());
-                    outlived.into_iter().for_each(|mount| self.forget_mount(mount));
-                }
+                let outlived = self.accounts.lock().outlived(&sessions, self.started.elapsed());
+                outlived.into_iter().for_each(|mount| self.forget_mount(mount));
                 answers = Some(Account::pack(&self.accounts.lock().of(&sessions)));
+            }
+            (keys::IPC_ACCOUNTS, ..) => {
+                answers = Some(Account::pack(&self.accounts.lock().awaited(&sessions?, self.started.elapsed())));
             }
             _ => {}
         }

@@ -250,3 +250,23 @@ async fn a_client_heals_what_it_comes_across() {
     }
     panic!("not healed by access");
 }
+
+/// As after a power cut of all: one copy has kept a rename, one has lost it, and one has lost the file.
+#[tokio::test]
+async fn a_former_name_goes_although_a_third_copy_lacks_the_file() {
+    if !crate::can_run() {
+        return;
+    }
+    cov_mark::check!(former_name_goes_although_a_copy_lacks_the_file);
+    let cluster = Cluster::new(3);
+    Files(&cluster.client.top).create("old", b"mail").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    let bricks = [0, 1, 2].map(|at| cluster.bricks[at].connect() as Arc<dyn Fops>);
+    Files(&bricks[0]).rename("old", "new").await.unwrap();
+    Files(&bricks[2]).unlink("old").await.unwrap();
+    assert_eq!(full_sweep(&cluster.set(), &Progress::default()).await.unwrap().left, []);
+    for brick in &bricks {
+        assert!(Files(brick).stat("old").await.is_err());
+        assert_eq!(Files(brick).read("new").await.unwrap(), "mail");
+    }
+}

@@ -17,6 +17,8 @@ use crate::locks::MountId;
 pub const SESSIONS_MAX: usize = 64;
 /// So many lost mounts are remembered while no healer asks.
 const LOST_MAX: usize = 1024;
+/// Clients do not wait longer for the accusations of a silent mount: no healer may be running.
+const AWAITED_FOR: Duration = Duration::from_secs(120);
 
 /// An element of a list that travels as one value.
 pub trait Packed: Sized {
@@ -106,6 +108,8 @@ struct MountSessions {
     /// The one that was named last comes first.
     sessions: Vec<DiskSession>,
     lost_at: Option<Duration>,
+    /// Since when clients wait for it to account for a session.
+    awaited: Option<Duration>,
 }
 
 impl Accounts {
@@ -118,6 +122,9 @@ impl Accounts {
     /// Adds sessions to a known mount. Earlier ones stay, because a late message must not undo a newer one.
     pub fn settle(&mut self, mount: MountId, sessions: &[DiskSession]) {
         let Some(known) = self.0.get_mut(&mount) else { return };
+        if sessions.iter().any(|session| !known.sessions.contains(session)) {
+            known.awaited = None;
+        }
         let earlier = known.sessions.iter().filter(|session| !sessions.contains(session));
         known.sessions = sessions.iter().chain(earlier).copied().take(SESSIONS_MAX).collect();
     }
@@ -139,6 +146,16 @@ impl Accounts {
                 && current.iter().all(|session| known.sessions.contains(session))
         };
         self.0.iter().filter(|(_, known)| is_outlived(known)).map(|(mount, _)| *mount).collect()
+    }
+
+    /// As [`Self::of`], for a client that waits until all are settled. Leaves out the mounts for which it has waited too long.
+    pub fn awaited(&mut self, sessions: &[DiskSession], now: Duration) -> Vec<Account> {
+        let mut accounts = self.of(sessions);
+        accounts.retain(|account| {
+            let is_awaited = |known: &mut MountSessions| now < *known.awaited.get_or_insert(now) + AWAITED_FOR;
+            account.is_settled || self.0.get_mut(&account.mount).is_some_and(is_awaited)
+        });
+        accounts
     }
 
     pub fn of(&self, sessions: &[DiskSession]) -> Vec<Account> {
@@ -166,10 +183,10 @@ pub fn unaccounted(accounts: &[Account], current: &SubvolMap<Option<DiskSession>
 }
 
 /// Those of the `keepers` of a change that may accuse the copies that have forgotten it. A copy that has missed another
-/// change may not, or no copy would be good any more; nor may `arbiters` alone, from which nothing is read.
-pub fn accusers(keepers: ChildSet, arbiters: ChildSet, marks: &Matrix) -> ChildSet {
-    let good = keepers.filter(|keeper| marks.all_accusers(keeper) == 0).minus(marks.self_accused());
-    if good.minus(arbiters).is_empty() { ChildSet::NONE } else { good }
+/// change may not, or no copy would be good any more. `arbiters` alone may only if a good copy is among the `absent`.
+pub fn accusers(keepers: ChildSet, arbiters: ChildSet, absent: ChildSet, marks: &Matrix) -> ChildSet {
+    let good = keepers.or(absent).filter(|copy| marks.all_accusers(copy) == 0).minus(marks.self_accused());
+    if good.minus(arbiters).is_empty() { ChildSet::NONE } else { good.minus(absent) }
 }
 
 #[cfg(test)]
@@ -217,12 +234,21 @@ mod tests {
     }
 
     #[test]
-    fn neither_a_stale_copy_nor_an_arbiter_alone_accuses() {
+    fn no_accusation_is_made_that_leaves_no_good_copy() {
         let [first, last] = [0, 2].map(|id| ChildSet::only(SubvolId(id)));
         let marks = |count| Matrix::from_rows(&[&[0, 0, 0], &[0, 0, 0], &[count, 0, 0]], &[0; 3]);
-        assert_eq!(accusers(first.or(last), last, &marks(0)), first.or(last));
-        assert_eq!(accusers(first.or(last), ChildSet::NONE, &marks(1)), last);
-        assert_eq!(accusers(first.or(last), last, &marks(1)), ChildSet::NONE);
+        assert_eq!(accusers(first.or(last), last, ChildSet::NONE, &marks(0)), first.or(last));
+        assert_eq!(accusers(first.or(last), ChildSet::NONE, ChildSet::NONE, &marks(1)), last);
+        assert_eq!(accusers(first.or(last), last, ChildSet::NONE, &marks(1)), ChildSet::NONE);
+        assert_eq!([0, 1].map(|count| accusers(last, last, first, &marks(count))), [last, ChildSet::NONE]);
+    }
+
+    #[test]
+    fn clients_wait_for_a_silent_mount_only_for_a_time() {
+        let mut brick = having_heard(&BEFORE);
+        let mut waits = |at| brick.awaited(&AFTER, AWAITED_FOR * at).iter().any(|account| !account.is_settled);
+        assert_eq!([waits(5), waits(5), waits(6)], [true, true, false]);
+        assert!(missed(&[&brick]).is_some(), "a healer still stands in");
     }
 
     fn round_trip<T: Packed + Copy + PartialEq + std::fmt::Debug>(element: T) {

@@ -5,14 +5,14 @@ use mortar_testkit::lab::Lab;
 use rustix::process::Signal;
 
 use crate::cluster::{self, SPOOL};
-use crate::steps::{PATIENCE, run, soon};
+use crate::steps::{PATIENCE, run, soon, volume};
 
 /// Each of these changes loses in a heal that does not know which copy is newer.
 const CHANGES: &str = "rm d/mail && rmdir d/empty && truncate -s 2 log && chmod 600 key";
 const ARE_MADE: &str = "test -z \"$(ls d)\" && echo 1 | cmp - log && stat -c %a key | grep 600";
 
 /// Has `writer` make the changes, and gfs1 lose them with its power after `silence`.
-fn with_forgotten_changes(writer: &str, silence: impl FnOnce(&Lab)) -> Result<Lab> {
+fn with_forgotten_changes(writer: &str, silence: impl FnOnce(&Lab) -> Result<()>) -> Result<Lab> {
     let lab = cluster::imap0()?;
     let (gfs1, writer) = (lab.host("gfs1"), lab.host(writer));
     cluster::mount_spool(&lab)?;
@@ -22,7 +22,7 @@ fn with_forgotten_changes(writer: &str, silence: impl FnOnce(&Lab)) -> Result<La
     cluster::healed(&lab, PATIENCE)?;
     gfs1.ok("mount -o remount,commit=600 /srv/gfs && sync -f /srv/gfs")?;
     writer.ok(&format!("cd {SPOOL} && {CHANGES} && stat -f ."))?;
-    silence(&lab);
+    silence(&lab)?;
     gfs1.cut_power()?;
     gfs1.restore_power()?;
     cluster::start_daemon(gfs1)?;
@@ -39,7 +39,10 @@ fn both_bricks_get_the_changes(lab: &Lab) -> Result<()> {
 #[test]
 fn a_power_cut_undoes_no_change_of_a_stopped_mount() {
     run("a_power_cut_undoes_no_change_of_a_stopped_mount", || {
-        let lab = with_forgotten_changes("kolab", |lab| assert!(lab.host("kolab").signal("imap0", Signal::STOP) > 0))?;
+        let lab = with_forgotten_changes("kolab", |lab| {
+            ensure!(lab.host("kolab").signal("imap0", Signal::STOP) > 0, "there is no mount");
+            Ok(())
+        })?;
         both_bricks_get_the_changes(&lab)?;
         let kolab = lab.host("kolab");
         ensure!(kolab.signal("imap0", Signal::CONT) > 0, "the mount has ended");
@@ -50,8 +53,22 @@ fn a_power_cut_undoes_no_change_of_a_stopped_mount() {
 #[test]
 fn a_power_cut_undoes_no_change_of_the_servers_own_mount() {
     run("a_power_cut_undoes_no_change_of_the_servers_own_mount", || {
-        let lab = with_forgotten_changes("gfs1", |_| ())?;
+        let lab = with_forgotten_changes("gfs1", |_| Ok(()))?;
         both_bricks_get_the_changes(&lab)?;
         lab.host("kolab").ok(&format!("cd {SPOOL} && {ARE_MADE}")).map(drop)
+    });
+}
+
+/// The heal daemon is late here because it is off. It also is when it has thousands of inodes to mark.
+#[test]
+fn no_mount_reads_the_returned_brick_before_it_is_accused() {
+    run("no_mount_reads_the_returned_brick_before_it_is_accused", || {
+        let lab = with_forgotten_changes("gfs1", |lab| volume(lab, "heal imap0 disable").map(drop))?;
+        soon(lab.host("gfs1"), "gluster volume status imap0 gfs1:/srv/gfs/brick | grep ^Brick | grep -w Y")?;
+        cluster::mount_at(&lab, "gfs1", "/mnt/new")?;
+        lab.host("gfs1").ok(&format!("cd /mnt/new && {ARE_MADE}"))?;
+        lab.host("kolab").ok(&format!("sleep 3 && cd {SPOOL} && {ARE_MADE}"))?;
+        volume(&lab, "heal imap0 enable")?;
+        both_bricks_get_the_changes(&lab)
     });
 }

@@ -1,6 +1,6 @@
 //! What was removed while a copy was away does not come back under a name that only this copy has.
 
-use crate::steps::{in_fresh_mount, run, soon, started, stop_brick, volume};
+use crate::steps::{PATIENCE, in_fresh_mount, run, soon, started, stop_brick, volume};
 
 #[test]
 fn a_removed_file_stays_away_although_one_copy_has_it_in_another_directory() {
@@ -20,5 +20,22 @@ fn a_removed_file_stays_away_although_one_copy_has_it_in_another_directory() {
             "gluster volume heal imap0 full && test -e /srv/gfs/a/cur/kept && test ! -e /srv/gfs/c/cur/removed",
         )?;
         in_fresh_mount(&lab, "test \"$(find . -type f)\" = ./cur/kept")
+    });
+}
+
+#[test]
+fn an_outdated_accusation_brings_no_removed_tree_back() {
+    run("an_outdated_accusation_brings_no_removed_tree_back", || {
+        let lab = started("replica 3 @a @b @c")?;
+        let gfs1 = lab.host("gfs1");
+        in_fresh_mount(&lab, "mkdir -p top/tree && echo 1 > top/tree/mail")?;
+        stop_brick(&lab, "c")?;
+        // As if a and b had been healed without c. The heal then merges the three copies.
+        gfs1.ok("for n in 0 1; do \
+            setfattr -n trusted.afr.imap0-client-$n -v 0x000000000000000000000001 /srv/gfs/c/top; done")?;
+        in_fresh_mount(&lab, "rm -r top/tree")?;
+        volume(&lab, "start imap0 force")?;
+        crate::cluster::healed(&lab, PATIENCE)?;
+        gfs1.ok("! find /srv/gfs/[abc]/top -mindepth 1 | grep .").map(drop)
     });
 }

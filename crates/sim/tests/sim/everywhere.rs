@@ -100,8 +100,9 @@ fn a_source_is_synced_before_it_loses_its_dirty_mark() {
 #[test]
 fn a_removed_file_is_not_read_from_the_copy_that_has_missed_the_readers_write() {
     cov_mark::check!(own_write_has_gone_with_the_file);
-    check([1_002_280], MOUNTS, "pause,kill,power-cut");
-    check([386], ALONE, "kill");
+    for setup in [6_000_207, 6_000_786].map(mortar_sim::pair::draw) {
+        assert_eq!(run(&setup).failure, None, "{setup:?}");
+    }
 }
 
 /// A client has written on one brick alone, and the next outage begins while it connects to the other one.

@@ -106,12 +106,6 @@ fn a_heal_does_not_exchange_two_names_of_an_inode() {
 }
 
 #[test]
-fn a_former_name_goes_although_a_third_copy_lacks_the_file() {
-    cov_mark::check!(former_name_goes_although_a_copy_lacks_the_file);
-    check([7159]);
-}
-
-#[test]
 fn a_heal_keeps_a_tree_that_its_source_has_lost() {
     cov_mark::check!(name_that_the_source_has_lost_stays);
     check([56, 17_565]);
@@ -169,7 +163,7 @@ fn a_listed_directory_is_not_renamed_early_like_a_file() {
 #[test]
 fn a_parked_copy_of_a_removed_file_gets_no_name() {
     cov_mark::check!(parked_file_counts_as_removed);
-    check([645, 2961]);
+    check([645, 2961, 6_002_827]);
 }
 
 #[test]
@@ -241,7 +235,7 @@ fn a_second_power_cut_does_not_take_the_report_of_a_loss_back() {
 #[test]
 fn a_removed_tree_does_not_return_by_a_rename_that_only_the_absent_copy_has_kept() {
     cov_mark::check!(removed_inode_does_not_return_under_another_name);
-    check([124_878]);
+    check([6_011_971]);
 }
 
 #[test]
@@ -259,7 +253,7 @@ fn a_file_without_room_is_made_on_one_replica_set_only() {
 #[test]
 fn a_file_moves_back_to_the_source_that_a_power_cut_has_left() {
     cov_mark::check!(source_of_an_earlier_move_becomes_the_target);
-    check([141_025]);
+    check([6_009_597]);
 }
 
 #[test]
@@ -325,17 +319,29 @@ fn a_sync_reports_names_that_a_removed_replica_set_has_lost() {
 #[test]
 fn a_copy_that_has_no_layout_yet_makes_up_the_quorum() {
     cov_mark::check!(old_layout_is_overruled);
-    check([320_341]);
-}
-
-#[test]
-fn an_outdated_accusation_brings_no_removed_tree_back() {
-    cov_mark::check!(tombstones_prove_a_removed_directory);
-    check([404_468]);
+    check([6_000_016, 6_000_017]);
 }
 
 #[test]
 fn a_power_cut_beside_a_silent_mount_brings_no_removed_name_back() {
     cov_mark::check!(healer_accuses_for_a_silent_mount);
     check([5_000_662, 6_000_009, 6_000_163]);
+}
+
+#[test]
+fn a_directory_that_a_blackout_brings_back_is_the_same_on_all_copies() {
+    cov_mark::check!(removed_directory_is_compared_after_a_blackout);
+    check([6_008_607, 6_010_992]);
+}
+
+#[test]
+fn a_removal_that_waits_through_a_growth_reaches_the_new_replica_set() {
+    cov_mark::check!(late_change_of_names_asks_for_the_volfile);
+    check([6_007_862]);
+}
+
+#[test]
+fn a_mount_that_sleeps_through_a_shrink_brings_no_removed_directory_back() {
+    cov_mark::check!(rival_on_a_leaving_subvolume_asks_for_the_volfile);
+    check([6_010_815]);
 }

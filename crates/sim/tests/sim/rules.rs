@@ -112,7 +112,7 @@ fn a_missed_rename_is_recorded_in_both_directories() {
 #[test]
 fn a_file_keeps_a_name_when_its_rename_is_left_half_way() {
     cov_mark::check!(heal_keeps_a_last_name);
-    check_unlisted(Scenario::Replicate3, Rule::Maildir, 731);
+    check_unlisted(Scenario::Replicate3, Rule::Maildir, 795);
 }
 
 /// The lead is lost when its rename may have reached some copies, and the client's repeat cannot begin.

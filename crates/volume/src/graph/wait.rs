@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::select_all;
 use mortar_client::{BrickClient, ConnectError, ConnectionState};
+use mortar_types::Fops as _;
 
 use super::Graph;
 
@@ -44,8 +45,10 @@ impl Graph {
                 let last_error = now.iter().find_map(error_of);
                 return Err(WaitError::Timeout { waited, last_error });
             }
-            // Check again soon even if no state changes, because the grace period may end.
-            let next = (timeout - waited).min(Duration::from_millis(100));
+            // Check again soon even if no state changes, because the grace period may end. A replica set is up a round
+            // trip after its bricks.
+            let is_nearly_up = !connecting && self.bricks().iter().any(|brick| brick.is_up());
+            let next = (timeout - waited).min(Duration::from_millis(if is_nearly_up { 2 } else { 100 }));
             let changes = states.iter_mut().map(|state| Box::pin(state.changed()));
             let _ = tokio::time::timeout(next, select_all(changes)).await;
         }
