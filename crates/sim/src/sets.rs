@@ -428,7 +428,7 @@ impl SetsPlay {
             lead.quiesce().await;
         }
         let has_gaps = may_have_gaps(&self.setup, clients.iter().any(SetsClient::is_dead)).await;
-        for healer in healers {
+        for healer in self.still_in_volume(healers) {
             heal_to_the_end(&healer.set, &healer.bricks, has_gaps).await?;
             let trees: Vec<Tree> = healer.bricks.iter().map(|brick| brick.disk.tree()).collect();
             healer.replicas.compare(&healer.set, &trees)?;
@@ -481,12 +481,16 @@ impl SetsPlay {
         .await
     }
 
+    fn still_in_volume<'a>(&self, healers: &'a [Healer]) -> &'a [Healer] {
+        &healers[..self.managed.as_ref().map_or(healers.len(), |volume| volume.sets())]
+    }
+
     fn check_nothing_is_left(&self, healers: &[Healer]) -> Result<(), String> {
         // No listing shows these, and they have no data: a link file whose removal has failed, and a directory that a power
         // cut has left on one replica set.
         let (has_failures, is_uneven) = (self.setup.faults.may_lose_copies(), self.may_be_uneven());
         let may_stay = |node: &Node| has_failures && node.mode & 0o7777 == 0o1000 || is_uneven && node.is_dir();
-        for healer in healers.iter().take(self.managed.as_ref().map_or(healers.len(), |volume| volume.sets())) {
+        for healer in self.still_in_volume(healers) {
             let stay = [Gfid::ROOT, healer.set.parking_gfid(), PIECES, MARKERS];
             let tree = healer.bricks[0].disk.tree();
             if let Some(node) = tree.nodes.values().find(|node| !stay.contains(&node.gfid) && !may_stay(node)) {

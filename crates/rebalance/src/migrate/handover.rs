@@ -12,6 +12,10 @@ use crate::look::FileState;
 use crate::own_requests::late_xattrs;
 use crate::{Error, File, Moved, Mover, Subvolume};
 
+/// The attributes that a flip sets.
+const FLIPPED: i32 =
+    setattr_valid::MODE | setattr_valid::UID | setattr_valid::GID | setattr_valid::ATIME | setattr_valid::MTIME;
+
 impl Move<'_> {
     /// Makes the complete copy the file, and removes the source.
     pub(super) async fn hand_over(&mut self, look: FileState) -> Result<Moved, Failed> {
@@ -28,7 +32,8 @@ impl Move<'_> {
     /// Makes the target the real file, by giving it the file's mode, owner and times.
     async fn flip(&self, look: &FileState) -> Result<(), Failed> {
         let stat = Iatt { mode: look.mode(), ..look.stat };
-        let Err(error) = self.flip_to(&stat).await else { return Ok(()) };
+        let request = Setattr { gfid: self.file().gfid, stat, valid: FLIPPED, xdata: None };
+        let Err(error) = self.mover.must(self.target(), request).await else { return Ok(()) };
         // The request may have succeeded on the brick despite the error.
         match self.mover.look(self.file(), self.target(), false).await {
             Ok(Some(there)) if there.is_link() && self.revoke_flip(self.target()).await.is_ok() => {
@@ -48,14 +53,10 @@ impl Move<'_> {
         self.mover.must(at, request).await.map(drop)
     }
 
-    /// Sets mode, owner and times on all bricks of the target. A mover that finds this step done repeats it with the
-    /// attributes that are there: a mover that died during the step may have reached only one brick, and neither brick
-    /// accuses the other.
-    pub(super) async fn flip_to(&self, stat: &Iatt) -> Result<(), Error> {
-        let valid =
-            setattr_valid::MODE | setattr_valid::UID | setattr_valid::GID | setattr_valid::ATIME | setattr_valid::MTIME;
-        let request = Setattr { gfid: self.file().gfid, stat: *stat, valid, xdata: None };
-        self.mover.must(self.target(), request).await.map(drop)
+    /// Repeats a flip that is found done, with the attributes that are `there`: a mover that died during the step may have
+    /// reached only one brick, and neither brick accuses the other.
+    pub(super) async fn repeat_flip(&self, there: &FileState) -> Result<(), Error> {
+        self.mover.set_as_seen(self.target(), there, there.stat.mode, FLIPPED).await
     }
 
     /// Sets the xattrs that the target lacks after its flip. Clients change them at both ends from now on.

@@ -2,7 +2,7 @@
 
 use mortar_distribute::XATTR_MODE;
 use mortar_logic::distribute::linkto::{self, Phase};
-use mortar_types::fop::Truncate;
+use mortar_types::fop::{Truncate, setattr_valid};
 use mortar_types::{Errno, SubvolId, keys};
 
 use super::{Move, Moved, lock_error};
@@ -62,7 +62,7 @@ impl Move<'_> {
     /// The last steps of a move to the target, where `copy` is the file.
     async fn finish_cut_off(&mut self, look: &FileState, copy: &FileState) -> Result<Moved, Error> {
         if self.mover.look(self.file(), self.target(), false).await?.is_some() {
-            self.flip_to(&copy.stat).await?;
+            self.repeat_flip(copy).await?;
         } else if look.stat.nlink == 1 {
             // A client has renamed the file after it arrived at the target, so the name at the source is stale.
             self.set_mode(self.source(), linkto::MODE).await?;
@@ -109,7 +109,10 @@ impl Move<'_> {
             && !there.is_link()
             && !there.is_leaving()
         {
-            self.flip_to(&there.stat).await?;
+            // Most stale link files are left by renames, not by moves. Setting the owner would remove capabilities.
+            if there.points_to.is_some() {
+                self.repeat_flip(&there).await?;
+            }
             self.set_mode(self.source(), linkto::MODE).await?;
             self.remove_xattr(self.target(), keys::XATTR_DHT_LINKTO).await?;
         }
@@ -187,7 +190,7 @@ impl Move<'_> {
             {
                 // Otherwise a client's chmod has removed the marks, or they were never set.
                 if now.phase() == Phase::Copying {
-                    self.set_mode(source, now.mode()).await?;
+                    self.mover.set_as_seen(source, &now, now.mode(), setattr_valid::MODE).await?;
                 }
                 self.remove_xattr(source, keys::XATTR_DHT_LINKTO).await?;
                 // A client whose chmod removed the marks may have restored them before it could see that the move is

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_distribute::{Distribute, Options};
+use mortar_logic::distribute::linkto;
 use mortar_rebalance::{File, Moved};
 use mortar_types::fop::{
     CopyFileRange, Discard, Fgetxattr, Fstat, Getxattr, Mknod, Open, Read, Removexattr, Seek, SeekWhat, Setattr,
@@ -311,5 +312,35 @@ async fn a_copy_within_the_file_meets_a_whole_move() {
         client.stack.connections[SOURCE.0][0].interpose(step, async move { drop(bricks.stack().migrate(&file).await) });
         assert_eq!(make(&client, copy).await, Ok(()));
         assert_eq!(volume.assert_moved(&name).content, b"contentscont", "step {step}");
+    }
+}
+
+#[tokio::test]
+async fn the_mode_changes_while_a_stale_link_file_is_removed() {
+    let volume = Volume::replicated();
+    let stack = volume.stack();
+    let pointer = |to: SubvolId| Dict::new().with(keys::XATTR_DHT_LINKTO, linkto::value(stack.subvolumes[to].name()));
+    // After a move that was cut off, the file still points to its source.
+    for was_cut_off in [false, true] {
+        for step in 0.. {
+            let file = program(&volume, &format!("{was_cut_off}-{step}"), 0o750).await;
+            stack.migrate(&file).await.unwrap();
+            let (gfid, xdata) = (file.gfid, Some(pointer(TARGET).with(keys::GFID_REQ, Value::Gfid(file.gfid))));
+            let link_file =
+                Mknod { parent: file.parent, dev: 0, mode: 0o101_000, umask: 0, name: file.name.clone(), xdata };
+            stack.fops(SOURCE).fop(&user(1002), link_file).await.unwrap();
+            if was_cut_off {
+                let point = Setxattr { gfid, flags: 0, dict: Some(pointer(SOURCE)), xdata: None };
+                stack.fops(TARGET).fop(&user(1002), point).await.unwrap();
+            }
+            let chmod: Call = (OWNER, |gfid, _| setattr(gfid, setattr_valid::MODE, 0o600, 0));
+            let has_met = meets_step(&volume, &file, Client::open(&volume, &file).await, chmod, (TARGET, step)).await;
+            let stat = stack.fops(TARGET).fop(&user(1002), Stat { gfid, xdata: None }).await.unwrap().stat;
+            assert_eq!(stat.mode, 0o100_600, "{file:?}");
+            if !has_met {
+                assert!(step > 1, "the mover has not touched the file");
+                break;
+            }
+        }
     }
 }
