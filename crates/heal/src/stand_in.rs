@@ -19,14 +19,14 @@ const MARKED_AT_ONCE: usize = 32;
 /// Stands for the session of an absent brick. No mount has accounted for it, so no lost mount is forgotten meanwhile.
 const UNKNOWN: DiskSession = DiskSession(u64::MAX);
 
-/// Returns `false` if a brick was lost meanwhile. Other failures must not keep the set from being healed.
+/// Returns `false` if a brick was lost meanwhile, or in a mount, which must leave this work to the heal daemon. Other
+/// failures must not keep the set from being healed.
 pub(crate) async fn for_silent_mounts(set: &ReplicaSet) -> bool {
     let session = Session::new(set);
     let disks = set.children.map(|id, child| child.abilities().disk_session.filter(|_| session.there[id]));
     match (StandIn { session, disks }).run().await {
-        Err(Error::NotAllUp | Error::Fop { errno: Errno::ENOTCONN, .. }) => return false,
-        // Bricks leave this work to the pool's own processes. A mount has only waited for these.
-        Ok(()) | Err(Error::Fop { errno: Errno::EPERM, .. }) => {}
+        Ok(()) => {}
+        Err(Error::NotAllUp | Error::Fop { errno: Errno::ENOTCONN | Errno::EPERM, .. }) => return false,
         Err(error) => {
             tracing::warn!(volume = %set.name, %error, "cannot mark what a brick may have lost with its power")
         }

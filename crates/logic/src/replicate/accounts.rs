@@ -101,42 +101,41 @@ impl Packed for Change {
 
 /// A brick's table of the sessions for which each mount has accounted. Times count from any fixed moment.
 #[derive(Default)]
-pub struct Accounts(BTreeMap<MountId, MountSessions>);
+pub struct Accounts {
+    mounts: BTreeMap<MountId, MountSessions>,
+    /// Since when clients wait for each of the latest sessions, the newest first.
+    awaited: Vec<(DiskSession, Duration)>,
+}
 
 #[derive(Default)]
 struct MountSessions {
     /// The one that was named last comes first.
     sessions: Vec<DiskSession>,
     lost_at: Option<Duration>,
-    /// Since when clients wait for it to account for a session.
-    awaited: Option<Duration>,
 }
 
 impl Accounts {
     /// Notes what a mount says of itself.
     pub fn hear(&mut self, mount: MountId, sessions: &[DiskSession]) {
-        self.0.entry(mount).or_default().lost_at = None;
+        self.mounts.entry(mount).or_default().lost_at = None;
         self.settle(mount, sessions);
     }
 
     /// Adds sessions to a known mount. Earlier ones stay, because a late message must not undo a newer one.
     pub fn settle(&mut self, mount: MountId, sessions: &[DiskSession]) {
-        let Some(known) = self.0.get_mut(&mount) else { return };
-        if sessions.iter().any(|session| !known.sessions.contains(session)) {
-            known.awaited = None;
-        }
+        let Some(known) = self.mounts.get_mut(&mount) else { return };
         let earlier = known.sessions.iter().filter(|session| !sessions.contains(session));
         known.sessions = sessions.iter().chain(earlier).copied().take(SESSIONS_MAX).collect();
     }
 
     /// Notes that a mount is gone. Returns whether its changes are worth keeping: older mounts keep no accounts.
     pub fn lose(&mut self, mount: MountId, now: Duration) -> bool {
-        let has_room = self.0.values().filter(|known| known.lost_at.is_some()).count() < LOST_MAX;
-        self.0.get_mut(&mount).map(|known| known.lost_at = Some(now)).is_some() && has_room
+        let has_room = self.mounts.values().filter(|known| known.lost_at.is_some()).count() < LOST_MAX;
+        self.mounts.get_mut(&mount).map(|known| known.lost_at = Some(now)).is_some() && has_room
     }
 
     pub fn forget(&mut self, mount: MountId) {
-        self.0.remove(&mount);
+        self.mounts.remove(&mount);
     }
 
     /// The lost mounts whose changes are on all disks, given the `current` sessions of all bricks.
@@ -145,21 +144,26 @@ impl Accounts {
             known.lost_at.is_some_and(|at| at + UNSYNCED_FOR < now)
                 && current.iter().all(|session| known.sessions.contains(session))
         };
-        self.0.iter().filter(|(_, known)| is_outlived(known)).map(|(mount, _)| *mount).collect()
+        self.mounts.iter().filter(|(_, known)| is_outlived(known)).map(|(mount, _)| *mount).collect()
     }
 
-    /// As [`Self::of`], for a client that waits until all are settled. Leaves out the mounts for which it has waited too long.
+    /// As [`Self::of`], for a client that waits until all are settled. So they are for a session that is awaited too long.
     pub fn awaited(&mut self, sessions: &[DiskSession], now: Duration) -> Vec<Account> {
+        for session in sessions {
+            if self.awaited.iter().all(|(known, _)| known != session) {
+                self.awaited.insert(0, (*session, now));
+            }
+        }
+        self.awaited.truncate(SESSIONS_MAX);
+        let is_overdue =
+            |session| self.awaited.iter().any(|(known, since)| *known == session && *since + AWAITED_FOR <= now);
         let mut accounts = self.of(sessions);
-        accounts.retain(|account| {
-            let is_awaited = |known: &mut MountSessions| now < *known.awaited.get_or_insert(now) + AWAITED_FOR;
-            account.is_settled || self.0.get_mut(&account.mount).is_some_and(is_awaited)
-        });
+        accounts.iter_mut().for_each(|account| account.is_settled |= is_overdue(account.session));
         accounts
     }
 
     pub fn of(&self, sessions: &[DiskSession]) -> Vec<Account> {
-        let accounts = self.0.iter().flat_map(|(&mount, known)| {
+        let accounts = self.mounts.iter().flat_map(|(&mount, known)| {
             sessions.iter().map(move |&session| Account {
                 mount,
                 session,
@@ -246,6 +250,7 @@ mod tests {
     #[test]
     fn clients_wait_for_a_silent_mount_only_for_a_time() {
         let mut brick = having_heard(&BEFORE);
+        brick.awaited(&[DiskSession(99)], Duration::ZERO);
         let mut waits = |at| brick.awaited(&AFTER, AWAITED_FOR * at).iter().any(|account| !account.is_settled);
         assert_eq!([waits(5), waits(5), waits(6)], [true, true, false]);
         assert!(missed(&[&brick]).is_some(), "a healer still stands in");
