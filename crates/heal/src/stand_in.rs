@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use futures::StreamExt as _;
 use mortar_logic::locks::MountId;
-use mortar_logic::replicate::accounts::{Account, Change, Packed, accusers, unaccounted};
+use mortar_logic::replicate::accounts::{Account, ChangedInode, Packed, accusers, unaccounted};
 use mortar_logic::replicate::changelog::{Slot, TENTATIVE};
 use mortar_types::fop::Ipc;
 use mortar_types::{ChildSet, Dict, DiskSession, Errno, FopKind, Gfid, SubvolId, SubvolMap, Value, keys};
@@ -69,7 +69,7 @@ impl StandIn<'_> {
 
     async fn account_for(&self, mount: MountId, returned: ChildSet) -> Result<(), Error> {
         let of_mount = || Dict::new().with(keys::MOUNT, Value::Uint(mount.0));
-        let mut changes = BTreeMap::<Change, ChildSet>::new();
+        let mut changes = BTreeMap::<ChangedInode, ChildSet>::new();
         for (keeper, change) in self.ask(keys::IPC_LAST_CHANGES, of_mount()).await? {
             changes.entry(change).or_insert(ChildSet::NONE).insert(keeper);
         }
@@ -85,7 +85,7 @@ impl StandIn<'_> {
         self.ask::<Account>(keys::IPC_ACCOUNTED, settled).await.map(drop)
     }
 
-    async fn accuse(&self, change: Change, keepers: ChildSet, returned: ChildSet) -> Result<(), Error> {
+    async fn accuse(&self, change: ChangedInode, keepers: ChildSet, returned: ChildSet) -> Result<(), Error> {
         let (session, set) = (&self.session, self.session.set);
         let looks = session.look(change.gfid).await;
         unless_removed(looks.complete())?;

@@ -118,7 +118,7 @@ pub const MOUNT: &str = "mortar.mount";
 /// IPC's `op` that asks which mounts have accounted for which of these [`SESSIONS`]. [`ANSWERS`] holds `mortar_logic`'s
 /// `Account`s.
 pub const IPC_ACCOUNTS: i32 = 0x6d6f_0010;
-/// IPC's `op` by which a healer asks for the last changes of a [`MOUNT`]. [`ANSWERS`] holds `mortar_logic`'s `Change`s.
+/// IPC's `op` by which a healer asks for the last changes of a [`MOUNT`]. [`ANSWERS`] holds `mortar_logic`'s `ChangedInode`s.
 pub const IPC_LAST_CHANGES: i32 = 0x6d6f_0011;
 /// IPC's `op` by which a client passes [`crate::Upcall::Silent`] on to all bricks, and the key of the process's id.
 pub const IPC_SILENT: i32 = 0x6d6f_0007;

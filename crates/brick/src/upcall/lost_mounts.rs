@@ -6,7 +6,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use mortar_logic::locks::MountId;
-use mortar_logic::replicate::accounts::{Account, Change, Packed as _, SESSIONS_MAX};
+use mortar_logic::replicate::accounts::{Account, ChangedInode, Packed as _, SESSIONS_MAX};
 use mortar_logic::replicate::changelog::Changelog;
 use mortar_types::fop::{AckReply, Ipc, Xattrop, XattropOp};
 use mortar_types::{ClientId, Context, Dict, DiskSession, Errno, Gfid, Outcome, Pid, Reply, Value, keys};
@@ -36,7 +36,7 @@ impl PromiseLayer {
             (keys::IPC_HANDED_OVER, Some(own), _) => self.forget_mount(own),
             (keys::IPC_ACCOUNTED, Some(own), _) => self.accounts.lock().hear(own, &sessions?),
             (keys::IPC_ACCOUNTED, _, Some(other)) => self.accounts.lock().settle(other, &sessions?),
-            (keys::IPC_LAST_CHANGES, _, Some(other)) => answers = Some(Change::pack(&self.recent.last_of(other))),
+            (keys::IPC_LAST_CHANGES, _, Some(other)) => answers = Some(ChangedInode::pack(&self.recent.last_of(other))),
             // A healer names the sessions of all bricks. A client, which may be a mover, names the one that it waits for.
             (keys::IPC_ACCOUNTS, ..) if is_healer && sessions.as_ref().is_ok_and(|sessions| sessions.len() > 1) => {
                 let sessions = sessions?;

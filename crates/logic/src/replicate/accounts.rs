@@ -79,12 +79,12 @@ impl Packed for Account {
 
 /// What a mount has changed. On a directory, [`Slot::Data`] stands for all names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Change {
+pub struct ChangedInode {
     pub gfid: Gfid,
     pub slot: Slot,
 }
 
-impl Packed for Change {
+impl Packed for ChangedInode {
     const BYTES: usize = 17;
 
     fn write(&self, bytes: &mut Vec<u8>) {
@@ -268,7 +268,7 @@ mod tests {
         fn lists_come_back_whole_or_not_at_all(mount: u64, session: u64, gfid: [u8; 16], flag: bool) {
             round_trip(DiskSession(session));
             round_trip(Account { mount: MountId(mount), session: DiskSession(session), is_settled: flag });
-            round_trip(Change { gfid: Gfid(gfid), slot: if flag { Slot::Data } else { Slot::Metadata } });
+            round_trip(ChangedInode { gfid: Gfid(gfid), slot: if flag { Slot::Data } else { Slot::Metadata } });
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use mortar_types::open_flags::O_TRUNC;
 use mortar_types::{COMMITTED_AFTER, Effect, Gfid, HANDED_OVER_AFTER, Reply, Request};
 
-use super::accounts::Change;
+use super::accounts::ChangedInode;
 use super::changelog::{Changelog, Slot};
 use super::roster::has_other_counters;
 use crate::locks::MountId;
@@ -126,7 +126,7 @@ impl RecentChanges {
     }
 
     /// The changes that a copy may lack if it has lost its power since the mount's last one, in order.
-    pub fn last_of(&self, mount: MountId) -> Vec<Change> {
+    pub fn last_of(&self, mount: MountId) -> Vec<ChangedInode> {
         self.select(mount, |_, _| true)
     }
 
@@ -145,7 +145,7 @@ impl RecentChanges {
     }
 
     /// Drops the changes that no longer counted at the mount's last one. Returns those of the rest that are `wanted`.
-    fn select(&self, mount: MountId, mut wanted: impl FnMut(ChangeKind, &mut LastChange) -> bool) -> Vec<Change> {
+    fn select(&self, mount: MountId, mut wanted: impl FnMut(ChangeKind, &mut LastChange) -> bool) -> Vec<ChangedInode> {
         let (mut lived_until, mut changes) = (Duration::ZERO, Vec::new());
         self.0.retain(|(by, ..), last| {
             if *by == mount {
@@ -156,7 +156,7 @@ impl RecentChanges {
         self.0.retain(|&(by, gfid, kind), last| {
             let counts = lived_until <= last.counts_until();
             if by == mount && counts && wanted(kind, last) {
-                changes.push(Change { gfid, slot: kind.slot() });
+                changes.push(ChangedInode { gfid, slot: kind.slot() });
             }
             by != mount || counts
         });
@@ -223,7 +223,7 @@ mod tests {
         write(&recent, 100, FILE, 0);
         write(&recent, 100, OTHER, 0);
         assert_eq!(marked(&recent, 100), [FILE]);
-        assert_eq!(recent.last_of(MOUNT), [FILE, OTHER].map(|gfid| Change { gfid, slot: Slot::Data }));
+        assert_eq!(recent.last_of(MOUNT), [FILE, OTHER].map(|gfid| ChangedInode { gfid, slot: Slot::Data }));
         recent.forget(MOUNT);
         assert_eq!(recent.last_of(MOUNT), []);
     }
