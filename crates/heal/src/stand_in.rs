@@ -28,7 +28,7 @@ pub(crate) async fn for_silent_mounts(set: &ReplicaSet) -> bool {
         Ok(()) => {}
         Err(Error::NotAllUp | Error::Fop { errno: Errno::ENOTCONN | Errno::EPERM, .. }) => return false,
         Err(error) => {
-            tracing::warn!(volume = %set.name, %error, "cannot mark what a brick may have lost with its power")
+            tracing::warn!(volume = %set.name, %error, "cannot mark what a brick may have lost with its power");
         }
     }
     true

@@ -43,7 +43,8 @@ pub(super) fn meet(mounts: &[PathBuf; 2]) -> Result<()> {
     };
     std::thread::scope(|scope| {
         let other = scope.spawn(|| append(1));
-        append(0).and(other.join().expect("appending does not panic"))
+        append(0)?;
+        other.join().expect("appending does not panic")
     })?;
     let text = fs::read_to_string(mounts[0].join("log"))?;
     let mut found: Vec<_> = text.split_inclusive('\n').collect();
