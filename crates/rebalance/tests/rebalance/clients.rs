@@ -323,17 +323,18 @@ async fn the_mode_changes_while_a_stale_link_file_is_removed() {
     // After a move that was cut off, the file still points to its source.
     for was_cut_off in [false, true] {
         for step in 0.. {
-            let file = program(&volume, &format!("{was_cut_off}-{step}"), 0o750).await;
-            stack.migrate(&file).await.unwrap();
-            let (gfid, xdata) = (file.gfid, Some(pointer(TARGET).with(keys::GFID_REQ, Value::Gfid(file.gfid))));
-            let link_file =
-                Mknod { parent: file.parent, dev: 0, mode: 0o101_000, umask: 0, name: file.name.clone(), xdata };
-            stack.fops(SOURCE).fop(&user(1002), link_file).await.unwrap();
+            let (parent, name, gfid) = (Gfid::ROOT, Bytes::from(format!("{was_cut_off}-{step}")), Gfid::random());
+            for (at, mode, xdata) in [(TARGET, 0o100_750, Dict::new()), (SOURCE, 0o101_000, pointer(TARGET))] {
+                let xdata = Some(xdata.with(keys::GFID_REQ, Value::Gfid(gfid)));
+                let made = Mknod { parent, dev: 0, mode, umask: 0, name: name.clone(), xdata };
+                stack.fops(at).fop(&user(1002), made).await.unwrap();
+            }
+            let file = File { parent, name, gfid };
             if was_cut_off {
                 let point = Setxattr { gfid, flags: 0, dict: Some(pointer(SOURCE)), xdata: None };
                 stack.fops(TARGET).fop(&user(1002), point).await.unwrap();
             }
-            let chmod: Call = (OWNER, |gfid, _| setattr(gfid, setattr_valid::MODE, 0o600, 0));
+            let chmod: Call = (0, |gfid, _| setattr(gfid, setattr_valid::MODE, 0o600, 0));
             let has_met = meets_step(&volume, &file, Client::open(&volume, &file).await, chmod, (TARGET, step)).await;
             let stat = stack.fops(TARGET).fop(&user(1002), Stat { gfid, xdata: None }).await.unwrap().stat;
             assert_eq!(stat.mode, 0o100_600, "{file:?}");
