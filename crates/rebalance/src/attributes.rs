@@ -1,10 +1,9 @@
 //! Changes of a copy's attributes and xattrs.
 
 use bytes::Bytes;
-use mortar_distribute::XATTR_MODE;
 use mortar_types::fop::setattr_valid::{ATIME, GID, MODE, MTIME, UID};
 use mortar_types::fop::{Removexattr, Setattr};
-use mortar_types::{Dict, Errno, Gfid, Iatt, Value, key};
+use mortar_types::{Errno, Gfid, Iatt, key};
 
 use super::look::FileState;
 use super::own_requests::internal;
@@ -28,24 +27,6 @@ impl Mover {
             }
             valid => self.must(target, request(stat, valid)).await.map(drop),
         }
-    }
-
-    /// Sets attributes of a file in use to those that a lookup has `seen`, but with this `mode`. No lock keeps clients
-    /// from changing them in between, so what the reply shows of such a change is restored.
-    pub(super) async fn set_as_seen(
-        &self,
-        at: &Subvolume,
-        seen: &FileState,
-        mode: u32,
-        valid: i32,
-    ) -> Result<(), Error> {
-        let (gfid, stat) = (seen.stat.gfid, Iatt { mode, ..seen.stat });
-        let xdata = Some(Dict::new().with(XATTR_MODE, Value::Uint(4)));
-        let last = seen.before(&self.must(at, Setattr { gfid, stat, valid, xdata }).await?);
-        if last.is_link() || differences(seen, &last) & valid == 0 {
-            return Ok(());
-        }
-        self.catch_up(at, seen, &last).await
     }
 
     /// An xattr that is already missing is no error.

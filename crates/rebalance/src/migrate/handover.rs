@@ -56,7 +56,10 @@ impl Move<'_> {
     /// Repeats a flip that is found done, with the attributes that are `there`: a mover that died during the step may have
     /// reached only one brick, and neither brick accuses the other.
     pub(super) async fn repeat_flip(&self, there: &FileState) -> Result<(), Error> {
-        self.mover.set_as_seen(self.target(), there, there.stat.mode, FLIPPED).await
+        let request = Setattr { gfid: self.file().gfid, stat: there.stat, valid: FLIPPED, xdata: None };
+        let last = there.with_stat(self.mover.must(self.target(), request).await?.pre);
+        // No lock has kept clients from changing the attributes since the lookup.
+        if last.is_link() { Ok(()) } else { self.mover.catch_up(self.target(), there, &last).await }
     }
 
     /// Sets the xattrs that the target lacks after its flip. Clients change them at both ends from now on.

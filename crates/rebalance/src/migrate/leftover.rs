@@ -2,7 +2,7 @@
 
 use mortar_distribute::XATTR_MODE;
 use mortar_logic::distribute::linkto::{self, Phase};
-use mortar_types::fop::{Truncate, setattr_valid};
+use mortar_types::fop::Truncate;
 use mortar_types::{Errno, SubvolId, keys};
 
 use super::{Move, Moved, lock_error};
@@ -190,7 +190,7 @@ impl Move<'_> {
             {
                 // Otherwise a client's chmod has removed the marks, or they were never set.
                 if now.phase() == Phase::Copying {
-                    self.mover.set_as_seen(source, &now, now.mode(), setattr_valid::MODE).await?;
+                    self.set_mode(source, now.mode()).await?;
                 }
                 self.remove_xattr(source, keys::XATTR_DHT_LINKTO).await?;
                 // A client whose chmod removed the marks may have restored them before it could see that the move is
