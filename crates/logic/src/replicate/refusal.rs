@@ -70,6 +70,10 @@ pub fn of_repeat(
     informed: ChildSet,
     quorum: Quorum,
 ) -> Option<InformedRefusal> {
+    let refusing = outcomes.select(|_, outcome| matches!(outcome, Outcome::Failed(errno) if is_refusal(*errno)));
+    if !quorum.is_met(refusing, outcomes.len()) {
+        return None;
+    }
     let supposed = outcomes.map(|id, outcome| if left_out[id] { Outcome::Done } else { *outcome });
     find(&supposed, informed, quorum).filter(|refusal| refusal.is_certain && refusal.strayed == left_out)
 }
@@ -203,5 +207,14 @@ mod tests {
     fn failures_and_stale_refusals_refuse_nothing() {
         assert_eq!(check(&[Done, Failed(Errno::ENOSPC)], &[0, 1], Quorum::None), None);
         assert_eq!(check(&[Done, EXISTS], &[1, 0], Quorum::None), None);
+    }
+
+    #[test]
+    fn a_copy_that_is_left_out_of_a_repeat_makes_up_no_quorum() {
+        let (gone, left_out) = (Outcome::Failed(Errno::ENOENT), ChildSet::only(mortar_types::SubvolId(0)));
+        let informed = ChildSet::all(3).minus(left_out);
+        let is_refused =
+            |last| of_repeat(&vec![Outcome::NotTried, gone, last].into(), left_out, informed, Quorum::Auto).is_some();
+        assert_eq!([gone, Outcome::Failed(Errno::ENOTCONN)].map(is_refused), [true, false]);
     }
 }
