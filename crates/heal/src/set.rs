@@ -126,7 +126,7 @@ impl Healable for ReplicaSet {
         if !self.are_all_up() {
             self.newcomers.ask(&self.children, &self.keys).await;
         }
-        let stand_in = async { Box::pin(stand_in::for_silent_mounts(self)).await };
+        let stand_in = || Box::pin(stand_in::for_silent_mounts(self));
         self.healable().is_some()
             && self.returned.are_accused(&self.children, stand_in).await
             && self.healable().is_some()

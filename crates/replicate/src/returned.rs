@@ -33,29 +33,39 @@ struct SeenSessions {
 impl Returned {
     /// Waits until the returned bricks are accused. `stand_in` does that for the mounts that have not, and runs only when
     /// it is due. If it returns `false`, so does this call, and the next one tries again.
-    pub async fn are_accused(&self, children: &SubvolMap<Arc<dyn Fops>>, stand_in: impl Future<Output = bool>) -> bool {
+    pub async fn are_accused<F>(&self, children: &SubvolMap<Arc<dyn Fops>>, stand_in: impl Fn() -> F) -> bool
+    where
+        F: Future<Output = bool>,
+    {
         let mut state = self.0.lock().await;
-        while let Some(until) = state.look(children, MOUNTS_TELL) {
-            sleep_until(until).await;
-        }
-        let up: Vec<_> = children.iter().filter_map(|(id, child)| state.seen[id.0].filter(|_| child.is_up())).collect();
-        let is_asked = |session| {
-            state.asked.as_ref().is_some_and(|(asked, at)| asked.contains(session) && at.elapsed() < ASKED_EVERY)
-        };
-        if !up.iter().all(is_asked) {
-            if !stand_in.await {
-                return false;
+        // Another brick may return during each of these steps.
+        loop {
+            if let Some(until) = state.look(children, MOUNTS_TELL) {
+                sleep_until(until).await;
+            } else if let Some(up) = state.unasked(children) {
+                if !stand_in().await {
+                    return false;
+                }
+                state.asked = Some((up, Instant::now()));
+            } else if let Some(until) = state.look(children, OTHERS_TELL) {
+                sleep_until(until).await;
+            } else {
+                return true;
             }
-            state.asked = Some((up, Instant::now()));
         }
-        if let Some(until) = state.look(children, OTHERS_TELL) {
-            sleep_until(until).await;
-        }
-        true
     }
 }
 
 impl SeenSessions {
+    /// The sessions of the bricks that are up, unless `stand_in` has lately run with all of them.
+    fn unasked(&self, children: &SubvolMap<Arc<dyn Fops>>) -> Option<Vec<DiskSession>> {
+        let up: Vec<_> = children.iter().filter_map(|(id, child)| self.seen[id.0].filter(|_| child.is_up())).collect();
+        let is_asked = |session| {
+            self.asked.as_ref().is_some_and(|(asked, at)| asked.contains(session) && at.elapsed() < ASKED_EVERY)
+        };
+        (!up.iter().all(is_asked)).then_some(up)
+    }
+
     /// When the newest session will have been known for `time`, unless it has been already.
     fn look(&mut self, children: &SubvolMap<Arc<dyn Fops>>, time: Duration) -> Option<Instant> {
         let now = Instant::now();
@@ -83,13 +93,13 @@ mod tests {
         let (returned, begun) = (Returned::default(), Instant::now());
         // The seconds at which the stand-in has run, and at which a heal may begin.
         let waits = async |succeeds| {
-            let mut stood_in = None;
-            let stand_in = async {
-                stood_in = Some(begun.elapsed().as_secs());
-                succeeds
+            let stood_in = std::cell::Cell::new(None);
+            let stand_in = || {
+                stood_in.set(Some(begun.elapsed().as_secs()));
+                std::future::ready(succeeds)
             };
             let ready = returned.are_accused(&children, stand_in).await.then(|| begun.elapsed().as_secs());
-            (stood_in, ready)
+            (stood_in.get(), ready)
         };
         assert_eq!(waits(true).await, (Some(1), Some(2)), "it may have come back a moment ago");
         assert_eq!(waits(true).await, (None, Some(2)));
@@ -98,5 +108,11 @@ mod tests {
         assert_eq!(waits(true).await, (Some(3), Some(4)));
         tokio::time::advance(ASKED_EVERY).await;
         assert_eq!(waits(true).await, (Some(304), Some(304)));
+        brick.lose_unsynced();
+        let again = async {
+            tokio::time::sleep(Duration::from_millis(1_500)).await;
+            brick.lose_unsynced();
+        };
+        assert_eq!(tokio::join!(waits(true), again).0, (Some(307), Some(308)), "a power cut during the wait");
     }
 }
