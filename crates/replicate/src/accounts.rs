@@ -32,7 +32,6 @@ pub(crate) async fn wait_for_others(children: &Arc<Children>, id: SubvolId, epoc
     // This client must not wait for itself.
     tell(Arc::clone(children)).await;
     while children.epoch(id) == epoch && is_unaccounted(children, id).await {
-        cov_mark::hit!(returned_brick_waits_for_other_mounts);
         sleep(ASK_EVERY).await;
     }
 }

@@ -248,7 +248,7 @@ impl Children {
         *self.power_cut.lock() = *before.power_cut.lock();
         self.all.map(|own_id, child| {
             let (id, same) = before.all.iter().find(|(_, old)| Arc::ptr_eq(&old.fops, &child.fops))?;
-            if !before.is_up(id) && same.heard_of.load(Ordering::Acquire) {
+            if !before.is_up(id) && (same.heard_of.load(Ordering::Acquire) || before.awaits_others(id)) {
                 // Even if it is connected: it may still have to be accused, or to wait for another copy.
                 self.set_down(own_id);
             }

@@ -66,7 +66,9 @@ fn no_mount_reads_the_returned_brick_before_it_is_accused() {
         let lab = with_forgotten_changes("gfs1", |lab| volume(lab, "heal imap0 disable").map(drop))?;
         soon(lab.host("gfs1"), "gluster volume status imap0 gfs1:/srv/gfs/brick | grep ^Brick | grep -w Y")?;
         cluster::mount_at(&lab, "gfs1", "/mnt/new")?;
-        lab.host("gfs1").ok(&format!("cd /mnt/new && {ARE_MADE}"))?;
+        // A new graph must go on waiting.
+        volume(&lab, "set imap0 cluster.eager-lock off")?;
+        lab.host("gfs1").ok(&format!("cd /mnt/new && {ARE_MADE} && sleep 3 && {ARE_MADE}"))?;
         lab.host("kolab").ok(&format!("sleep 3 && cd {SPOOL} && {ARE_MADE}"))?;
         volume(&lab, "heal imap0 enable")?;
         both_bricks_get_the_changes(&lab)
