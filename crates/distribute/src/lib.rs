@@ -53,7 +53,6 @@ use crate::state::subvols::{Subvol, Subvols};
 use crate::steps::lock::Locker;
 
 pub use admin::Located;
-pub use fops::migrating::XATTR_MODE;
 pub use options::{Options, OptionsError};
 pub use state::fds::FDS_END;
 

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use mortar_distribute::XATTR_MODE;
 use mortar_logic::distribute::linkto::{self, Phase};
 use mortar_types::fop::{ChangeReply, Lookup, LookupReply};
 use mortar_types::{Dict, FileType, Gfid, Iatt, Value, keys};
@@ -29,8 +28,8 @@ pub(super) struct FileState {
     pub(super) points_to: Option<String>,
     /// The times, if the brick stores them in an xattr.
     pub(super) mdata: Option<Value>,
-    /// See [`XATTR_MODE`].
-    saved_mode: Option<u32>,
+    /// See [`keys::XATTR_MIGRATE_MODE`].
+    pub(super) saved_mode: Option<u32>,
 }
 
 impl FileState {
@@ -66,8 +65,7 @@ impl FileState {
     /// The permissions without the marks of a move, even if no link xattr shows a move.
     pub(super) const fn unmarked_mode(&self) -> u32 {
         match self.saved_mode {
-            // GlusterFS's clients change the other bits without saving them.
-            Some(saved) => (self.stat.mode & 0o7777 & !linkto::COPYING_MARKS) | (saved & linkto::COPYING_MARKS),
+            Some(saved) => linkto::own_mode(self.stat.mode | linkto::COPYING_MARKS, saved),
             None => self.stat.mode & 0o4777,
         }
     }
@@ -77,9 +75,9 @@ impl FileState {
         Self { stat, ..self.clone() }
     }
 
-    /// The same copy just before a SETATTR that has asked for [`XATTR_MODE`].
+    /// The same copy just before a SETATTR that has asked for [`keys::XATTR_MIGRATE_MODE`].
     pub(super) fn before(&self, change: &ChangeReply) -> Self {
-        let saved_mode = interpret(change.pre, change.xdata.as_ref()).saved_mode.or(self.saved_mode);
+        let saved_mode = change.xdata.as_ref().and_then(linkto::saved_mode).or(self.saved_mode);
         Self { saved_mode, ..self.with_stat(change.pre) }
     }
 
@@ -186,7 +184,7 @@ pub(super) fn interpret(stat: Iatt, xdata: Option<&Dict>) -> FileState {
     look.points_to = linkto::named(xdata).map(str::to_owned);
     look.content = xdata.get_bytes(keys::CONTENT).filter(|content| content.len() as u64 == stat.size).cloned();
     look.mdata = xdata.get(keys::XATTR_MDATA).cloned();
-    look.saved_mode = xdata.get_bytes(XATTR_MODE).and_then(|value| value[..].try_into().ok()).map(u32::from_be_bytes);
+    look.saved_mode = linkto::saved_mode(xdata);
     for (key, value) in xdata.iter().filter(|(key, _)| moves_along(key)) {
         if let Some(bytes) = value.as_bytes() {
             look.xattrs.insert(key.to_owned(), bytes.clone());
@@ -200,7 +198,7 @@ fn moves_along(key: &str) -> bool {
     const NAMESPACES: [&str; 4] = ["user.", "trusted.", "security.", "system.posix_acl_"];
     let own = key == keys::XATTR_MDATA
         || key == keys::XATTR_GFID
-        || key == XATTR_MODE
+        || key == keys::XATTR_MIGRATE_MODE
         || key.starts_with(keys::XATTR_DHT)
         || key.starts_with(keys::XATTR_AFR_PREFIX)
         || key.starts_with("trusted.ec.")
@@ -236,7 +234,7 @@ mod tests {
     fn the_mode_before_the_marks_is_remembered() {
         let moving = Dict::new()
             .with(keys::XATTR_DHT_LINKTO, linkto::value("t"))
-            .with(XATTR_MODE, Value::ptr(0o2755_u32.to_be_bytes().to_vec()));
+            .with(keys::XATTR_MIGRATE_MODE, linkto::saved_mode_value(0o2755));
         assert_eq!(interpret(file(0o3700), Some(&moving)).mode(), 0o2700);
     }
 
@@ -252,7 +250,7 @@ mod tests {
 
     #[test]
     fn what_belongs_to_a_place_stays_there() {
-        for key in ["trusted.afr.v-client-0", "trusted.glusterfs.dht.linkto", XATTR_MODE, "trusted.gfid2path.0", "x"] {
+        for key in ["trusted.afr.v-client-0", "trusted.glusterfs.dht.linkto", keys::XATTR_MIGRATE_MODE, "trusted.gfid2path.0", "x"] {
             assert!(!moves_along(key), "{key}");
         }
         for key in ["user.a", "security.capability", "system.posix_acl_access", "trusted.other"] {

@@ -26,6 +26,7 @@
 
 mod handover;
 mod leftover;
+mod marks;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -347,24 +348,6 @@ impl<'a> Move<'a> {
         // Only now: the copy may have overwritten an xattr that a client has just set at both ends.
         let now = self.look_again().await?;
         if now.xattrs == look.xattrs { Ok(now) } else { self.dress(now, look.xattrs).await }
-    }
-
-    /// Phase 1: from here on clients repeat at the target what they change at the source, which points there.
-    async fn mark(&self, look: &FileState) -> Result<(), Error> {
-        let mut mode = look.mode();
-        let mut expected = look.stat.mode & 0o7777;
-        loop {
-            let stat = Iatt { mode: mode | COPYING_MARKS, ..Iatt::default() };
-            let request = Setattr { gfid: self.file().gfid, stat, valid: setattr_valid::MODE, xdata: None };
-            let was = self.mover.must(self.source(), request).await?.pre.mode & 0o7777;
-            // A mover may have marked it on some bricks and died before it reached the one that was looked at.
-            if was == expected || was == mode | COPYING_MARKS {
-                return Ok(());
-            }
-            // A client has set another mode since the lookup. Keep that mode, and mark the file again.
-            (expected, mode) = (mode | COPYING_MARKS, was);
-            self.point(mode).await?;
-        }
     }
 
     /// Why the file must not move: it has POSIX locks, or names that would stay behind. `None` if it can move.

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mortar_distribute::XATTR_MODE;
 use mortar_logic::distribute::linkto;
 use mortar_types::{Dict, Value, keys};
 
@@ -17,7 +16,7 @@ const ONLY_IF_LINK: &str = "unlink-only-if-dht-linkto-file";
 pub(super) fn pointer(target: &Subvolume, mode: u32) -> Dict {
     Dict::new()
         .with(keys::XATTR_DHT_LINKTO, linkto::value(target.name()))
-        .with(XATTR_MODE, Value::ptr(Bytes::copy_from_slice(&mode.to_be_bytes())))
+        .with(keys::XATTR_MIGRATE_MODE, linkto::saved_mode_value(mode))
 }
 
 /// The file's xattrs for a copy that is still a link file. The flip completes the ACL, and would remove capabilities.

@@ -297,6 +297,9 @@ pub const XATTR_DHT_MDS: &str = "trusted.glusterfs.dht.mds";
 /// On one copy of a directory: `mortar_logic::distribute::crashed`.
 pub const XATTR_DHT_CRASHED: &str = "trusted.glusterfs.dht.crashed";
 pub const XATTR_DHT_LINKTO: &str = "trusted.glusterfs.dht.linkto";
+/// Set on the source of a move beside the link xattr: its mode without the marks, big-endian. The marks are two bits that
+/// the file may have of its own. Without this xattr, a mover would have to guess them. GlusterFS ignores it.
+pub const XATTR_MIGRATE_MODE: &str = "trusted.mortar.migrate-mode";
 /// On the base of a sharded file: the size of its pieces.
 pub const XATTR_SHARD_BLOCK_SIZE: &str = "trusted.glusterfs.shard.block-size";
 /// On the base of a sharded file: the size and the blocks of the whole file.

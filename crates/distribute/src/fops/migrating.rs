@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use mortar_logic::distribute::linkto::{self, COPYING_MARKS, Phase};
 use mortar_types::fop::{LookupReply, Setattr, Setxattr, Stat, setattr_valid};
-use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
+use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, Request, keys};
 
 use crate::namespace::lookup::Lookups;
 use crate::state::fds::OpenFd;
@@ -17,10 +17,6 @@ use crate::steps::ask::look_at;
 use crate::steps::former_names::has_come_to;
 use crate::steps::links;
 use crate::steps::own_requests::{internal, internal_xdata};
-
-/// Set on the source of a move beside the link xattr: its mode without the marks, big-endian. The marks are two bits that
-/// the file may have of its own. Without this xattr, a mover would have to guess them. GlusterFS ignores it.
-pub const XATTR_MODE: &str = "trusted.mortar.migrate-mode";
 
 const XATTR_REPLACE: u32 = 2;
 
@@ -133,7 +129,8 @@ impl Moves {
     }
 
     /// Restores the marks of a move in a file's mode. A chmod that was sent before the move began has removed them, or a
-    /// change of owner, which takes the set-group-ID bit from a program.
+    /// change of owner, which takes the set-group-ID bit from a program. Only GlusterFS's bricks and older ones of Mortar
+    /// let that happen.
     pub(crate) async fn keep_marks(
         &self,
         ctx: &Context,
@@ -152,8 +149,9 @@ impl Moves {
             // No move is running: the bits were part of the file's own mode.
             return;
         }
-        let marked = links::set_mode(&root, at, gfid, mode | COPYING_MARKS).await;
-        if let Err(failure) = marked.and(save_mode(&root, at, gfid, mode).await) {
+        // In this order: a mover that sees the marks takes the saved mode for the current one.
+        let saved = save_mode(&root, at, gfid, mode).await;
+        if let Err(failure) = links::set_mode(&root, at, gfid, mode | COPYING_MARKS).await.and(saved) {
             tracing::warn!(%gfid, errno = %failure.errno, "a file being moved lost its mark");
         }
         // The mover may have given up meanwhile. Then the marks must be removed again.
@@ -208,7 +206,7 @@ impl Moves {
 
 /// Tells the mover the mode that a client has given the file at `at`. A mover of GlusterFS has saved none.
 pub(crate) async fn save_mode(root: &Context, at: &Subvol, gfid: Gfid, mode: u32) -> Outcome<()> {
-    let dict = Some(Dict::new().with(XATTR_MODE, Value::ptr((mode & 0o7777).to_be_bytes().to_vec())));
+    let dict = Some(Dict::new().with(keys::XATTR_MIGRATE_MODE, linkto::saved_mode_value(mode)));
     match at.fop(root, Setxattr { gfid, flags: XATTR_REPLACE, dict, xdata: internal_xdata() }).await {
         Err(failure) if matches!(failure.errno, Errno::ENODATA | Errno::ENOENT | Errno::ESTALE) => Ok(()),
         outcome => outcome.map(drop),

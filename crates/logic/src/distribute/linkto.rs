@@ -44,6 +44,28 @@ pub const fn strip(stat: &mut Iatt) {
     }
 }
 
+/// The permissions of a moving file as applications have set them. Only the two bits of the marks come from the `saved`
+/// mode, because GlusterFS's clients change the others without saving them.
+pub const fn own_mode(mode: u32, saved: u32) -> u32 {
+    let mode = mode & PERMISSIONS;
+    if mode & COPYING_MARKS == COPYING_MARKS { (mode & !COPYING_MARKS) | (saved & COPYING_MARKS) } else { mode }
+}
+
+/// As [`own_mode`], after a change of owner has taken set-ID bits from the marked mode and left `mode`.
+pub const fn own_mode_after_chown(mode: u32, saved: u32) -> u32 {
+    own_mode(mode | COPYING_MARKS, saved) & mode
+}
+
+/// The value of [`keys::XATTR_MIGRATE_MODE`].
+pub fn saved_mode_value(mode: u32) -> Value {
+    Value::ptr((mode & PERMISSIONS).to_be_bytes().to_vec())
+}
+
+/// [`keys::XATTR_MIGRATE_MODE`] in a reply that has asked for it.
+pub fn saved_mode(xdata: &Dict) -> Option<u32> {
+    Some(u32::from_be_bytes(xdata.get_bytes(keys::XATTR_MIGRATE_MODE)?[..].try_into().ok()?))
+}
+
 /// Whether it can be a link file, by attributes alone: an empty file of mode 01000 looks the same.
 pub const fn may_be_link(stat: &Iatt) -> bool {
     matches!(phase(stat), Phase::Moved)
@@ -100,6 +122,15 @@ mod tests {
 
     fn file(mode: u32) -> Iatt {
         Iatt { mode: 0o100_000 | mode, ..Iatt::default() }
+    }
+
+    #[test]
+    fn the_marks_hide_none_of_a_files_own_bits() {
+        for own in 0..=PERMISSIONS {
+            assert_eq!(own_mode(own | COPYING_MARKS, own), own);
+            assert_eq!(own_mode_after_chown((own | COPYING_MARKS) & !SETGID, own), own & !SETGID);
+        }
+        assert_eq!(own_mode(0o100_600, 0o2750), 0o600, "a chmod has replaced the marks");
     }
 
     #[test]

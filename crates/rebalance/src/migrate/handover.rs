@@ -1,9 +1,8 @@
 //! The end of a move: the complete copy becomes the file, and the source goes.
 
-use mortar_distribute::XATTR_MODE;
 use mortar_logic::distribute::linkto;
 use mortar_types::fop::{Fsync, Setattr, setattr_valid};
-use mortar_types::{Dict, Fd, Iatt, Value, keys};
+use mortar_types::{Fd, Iatt, keys};
 use tokio::time::Instant;
 
 use super::{Failed, Move, lock_error};
@@ -123,10 +122,7 @@ impl Move<'_> {
     /// Turns the source into a link file. If clients have changed its attributes since they were copied, copies them
     /// again.
     async fn leave(&self, look: &FileState) -> Result<(), Error> {
-        let stat = Iatt { mode: linkto::MODE, ..Iatt::default() };
-        let xdata = Some(Dict::new().with(XATTR_MODE, Value::Uint(4)));
-        let request = Setattr { gfid: self.file().gfid, stat, valid: setattr_valid::MODE, xdata };
-        let last = look.before(&self.mover.must(self.source(), request).await?);
+        let last = look.before(&self.swap_mode(linkto::MODE).await?);
         if last.is_link() {
             return Ok(());
         }

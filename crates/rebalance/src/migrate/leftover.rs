@@ -1,7 +1,6 @@
 //! The leftovers of an interrupted move: continued, removed, or reverted.
 
-use mortar_distribute::XATTR_MODE;
-use mortar_logic::distribute::linkto::{self, Phase};
+use mortar_logic::distribute::linkto;
 use mortar_types::fop::Truncate;
 use mortar_types::{Errno, SubvolId, keys};
 
@@ -183,24 +182,11 @@ impl Move<'_> {
     /// Reverts the move. A failure is left for a later run: until then clients keep both copies equal.
     pub(super) async fn undo(&self) {
         let undone = async {
-            let source = self.source();
-            if let Some(now) = self.mover.look(self.file(), source, false).await?
+            if let Some(now) = self.mover.look(self.file(), self.source(), false).await?
                 && now.points_to.is_some()
                 && !now.is_link()
             {
-                // Otherwise a client's chmod has removed the marks, or they were never set.
-                if now.phase() == Phase::Copying {
-                    self.set_mode(source, now.mode()).await?;
-                }
-                self.remove_xattr(source, keys::XATTR_DHT_LINKTO).await?;
-                // A client whose chmod removed the marks may have restored them before it could see that the move is
-                // undone.
-                if let Some(last) = self.mover.look(self.file(), source, false).await?
-                    && linkto::phase(&last.stat) == Phase::Copying
-                {
-                    self.set_mode(source, last.unmarked_mode()).await?;
-                }
-                self.remove_xattr(source, XATTR_MODE).await?;
+                self.unmark(&now).await?;
             }
             if self.made {
                 self.discard_copy(self.target(), false).await

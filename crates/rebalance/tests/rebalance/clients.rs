@@ -124,7 +124,18 @@ async fn make(client: &Client, (uid, request): Call) -> Result<(), Errno> {
 
 /// Moves the file, and makes the call at one step. Returns false if the move has fewer steps at that end, so that the
 /// call has followed it.
-async fn meets_step(volume: &Volume, file: &File, client: Client, call: Call, (end, step): (SubvolId, usize)) -> bool {
+async fn meets_step(volume: &Volume, file: &File, client: Client, call: Call, at: (SubvolId, usize)) -> bool {
+    meets_step_towards(TARGET, volume, file, client, call, at).await
+}
+
+async fn meets_step_towards(
+    target: SubvolId,
+    volume: &Volume,
+    file: &File,
+    client: Client,
+    call: Call,
+    (end, step): (SubvolId, usize),
+) -> bool {
     let client = Arc::new(client);
     let (mover, caller, (begun, mut task)) = (volume.stack(), Arc::clone(&client), oneshot::channel());
     mover.connections[end.0][0].interpose(step, async move {
@@ -133,7 +144,7 @@ async fn meets_step(volume: &Volume, file: &File, client: Client, call: Call, (e
         // The request may have to wait for the mover.
         drop(tokio::time::timeout(Duration::from_millis(20), ended).await);
     });
-    mover.migrate(file).await.unwrap();
+    mover.migrate_to(target, file, false).await.unwrap();
     let (outcome, has_met) = match task.try_recv() {
         Ok(task) => (task.await.unwrap(), true),
         Err(_) => (make(&client, call).await, false),
@@ -343,5 +354,57 @@ async fn the_mode_changes_while_a_stale_link_file_is_removed() {
                 break;
             }
         }
+    }
+}
+
+/// A program that a mover has marked before it died.
+async fn with_a_move_to_undo(volume: &Volume, name: &str) -> File {
+    let (file, stack) = (program(volume, name, 0o2750).await, volume.stack());
+    let dict = Dict::new()
+        .with(keys::XATTR_DHT_LINKTO, linkto::value(stack.subvolumes[TARGET].name()))
+        .with(keys::XATTR_MIGRATE_MODE, linkto::saved_mode_value(0o2750));
+    let point = Setxattr { gfid: file.gfid, flags: 0, dict: Some(dict), xdata: None };
+    for mark in [point.into(), setattr(file.gfid, setattr_valid::MODE, 0o3750, 0)] {
+        stack.fops(SOURCE).call(&user(1002), mark).await.unwrap();
+    }
+    file
+}
+
+#[tokio::test]
+async fn mode_or_owner_change_while_a_move_is_undone() {
+    cov_mark::check!(mover_has_replaced_a_newer_mode);
+    let calls: [(Call, u32); 3] = [
+        ((0, |gfid, _| setattr(gfid, setattr_valid::MODE, 0o600, 0)), 0o600),
+        ((0, |gfid, _| setattr(gfid, setattr_valid::MODE, 0o1750, 0)), 0o1750),
+        ((0, |gfid, _| setattr(gfid, setattr_valid::UID, 0, OWNER + 1)), 0o750),
+    ];
+    for volume in [Volume::replicated(), Volume::plain()] {
+        for (call, wanted) in calls {
+            for step in 0.. {
+                let name = format!("{wanted:o}-{step}");
+                let file = with_a_move_to_undo(&volume, &name).await;
+                let client = Client::open(&volume, &file).await;
+                let has_met = meets_step_towards(SOURCE, &volume, &file, client, call, (SOURCE, step)).await;
+                volume.assert_stayed(&name, b"contents", wanted);
+                if !has_met {
+                    assert!(step > 3, "the mover has not touched the file");
+                    break;
+                }
+            }
+        }
+    }
+}
+
+/// GlusterFS's client knows nothing of the saved mode, and Mortar's may be too late to restore the marks.
+#[tokio::test]
+async fn the_brick_keeps_the_marks_of_a_move() {
+    let volume = Volume::plain();
+    for (valid, wanted) in [(setattr_valid::MODE, 0o600), (setattr_valid::UID, 0o750)] {
+        let (name, stack) = (format!("{wanted:o}"), volume.stack());
+        let file = with_a_move_to_undo(&volume, &name).await;
+        stack.fops(SOURCE).call(&user(1003), setattr(file.gfid, valid, 0o600, OWNER + 1)).await.unwrap();
+        assert_eq!(volume.files(SOURCE, &name)[0].mode, wanted | linkto::COPYING_MARKS);
+        stack.migrate(&file).await.unwrap();
+        assert_eq!(volume.assert_moved(&name).mode, wanted);
     }
 }

@@ -1,10 +1,12 @@
 //! STAT, FSTAT, READLINK, SETATTR and FSETATTR.
 
+use mortar_logic::distribute::linkto::{self, COPYING_MARKS, Phase};
+use mortar_sys::xattr::{self, SetMode};
 use mortar_sys::{Loc, at};
 use mortar_types::fop::{
     Access, AckReply, ChangeReply, Fsetattr, Fstat, Readlink, ReadlinkReply, Setattr, Stat, StatReply, setattr_valid,
 };
-use mortar_types::{Context, Dict, Errno, Iatt, Mdata, Outcome, Timespec};
+use mortar_types::{Context, Dict, Errno, Iatt, Mdata, Outcome, Timespec, keys};
 use rustix::fs::{Timestamps, UTIME_NOW, UTIME_OMIT};
 
 use crate::store::fops::xdata_answers::{Subject, XdataAnswers};
@@ -102,6 +104,11 @@ impl Stats<'_> {
             let _serial = inode.serialise();
             at::chmod(loc, if ctx.pid.is_internal() { wanted.mode } else { rule.apply(wanted.mode) })?;
         }
+        let is_internal = ctx.pid.is_internal() || xdata.is_some_and(|xdata| xdata.contains(keys::INTERNAL_FOP));
+        if linkto::phase(&pre) == Phase::Copying && !is_internal {
+            let _serial = inode.serialise();
+            keep_marks_of_move(loc, has(setattr_valid::MODE))?;
+        }
         if has(setattr_valid::ATIME | setattr_valid::MTIME) {
             at::set_times(loc, &timestamps(wanted, valid))?;
         }
@@ -181,6 +188,21 @@ fn permit_setattr(ctx: &Context, loc: Loc<'_>, stat: &rustix::fs::Stat, wanted: 
         permission::permit(ctx, loc, stat, Want::WRITE)?;
     }
     Ok(())
+}
+
+/// Restores the two bits that show a move, if a chmod or chown has just removed them, and saves the file's own mode for the
+/// mover. A client that restored them would race with the end of the move.
+fn keep_marks_of_move(loc: Loc<'_>, is_chmod: bool) -> Outcome<()> {
+    let (mode, key) = (loc.stat()?.st_mode & 0o7777, keys::XATTR_MIGRATE_MODE.as_bytes());
+    if mode & COPYING_MARKS == COPYING_MARKS {
+        return Ok(());
+    }
+    // Without a saved mode the bits were the file's own.
+    let Some(saved) = xattr::get_array(loc, key)?.map(u32::from_be_bytes) else { return Ok(()) };
+    let own = if is_chmod { mode } else { linkto::own_mode_after_chown(mode, saved) };
+    // A crash in between leaves a file without marks, which has not begun to move.
+    xattr::set(loc, key, &own.to_be_bytes(), SetMode::Any)?;
+    Ok(at::chmod(loc, own | COPYING_MARKS)?)
 }
 
 /// Whether a SETATTR gives a time other than the current one, which only the owner may do (utimensat(2)).
