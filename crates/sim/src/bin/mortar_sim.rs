@@ -15,6 +15,9 @@ use mortar_sim::run::run;
 use mortar_sim::scenario::{FaultSet, Scenario, Setup};
 use parking_lot::Mutex;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Limits the failures that are printed in full; further ones are only counted.
 const TOLD_MAX: usize = 20;
 
