@@ -24,6 +24,8 @@ pub enum Error {
     /// A client's operation failed on the source while we copied from it: what was copied may lack it.
     #[error("the source missed an operation while it was being copied; the heal starts over")]
     SourceChanged,
+    #[error("a brick may have lost changes of it with its power, and another refuses to record that")]
+    Unmarked,
     /// A moved directory must first leave its old place on the stale brick.
     #[error("the directory is still at its old place on brick {}", .0.0)]
     WaitsForMove(SubvolId),
@@ -41,7 +43,12 @@ impl Error {
     pub const fn is_passing(&self) -> bool {
         matches!(
             self,
-            Self::Busy | Self::MissingOn(_) | Self::SourceChanged | Self::WaitsForMove(_) | Self::Names { .. }
+            Self::Busy
+                | Self::MissingOn(_)
+                | Self::SourceChanged
+                | Self::Unmarked
+                | Self::WaitsForMove(_)
+                | Self::Names { .. }
         )
     }
 }

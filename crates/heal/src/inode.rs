@@ -13,7 +13,7 @@ use crate::look::CopyStates;
 use crate::progress::Job;
 use crate::resolve::sharded;
 use crate::set::{ReplicaSet, Session};
-use crate::{Error, Healable as _, Healed, data, metadata, small};
+use crate::{Error, Healed, data, metadata, small};
 
 /// Heals an inode that a sweep has found, and its name if some brick lacks it.
 pub(super) async fn heal_found(
@@ -43,6 +43,9 @@ async fn bring_name(set: &ReplicaSet, gfid: Gfid, missing: ChildSet) -> bool {
     for witness in session.there.minus(missing).iter() {
         // A failure here shows again when the directory is healed, and is reported then.
         let Ok(Some((parent, name))) = session.place(witness, gfid).await else { return false };
+        if set.returned.is_unmarked(parent).await {
+            return false;
+        }
         if !set.is_private(parent, &name) {
             return entry::heal_name(&session, parent, &name).await.is_ok_and(|healed| healed.changed);
         }
@@ -52,7 +55,7 @@ async fn bring_name(set: &ReplicaSet, gfid: Gfid, missing: ChildSet) -> bool {
 
 /// Heals an inode that an index lists. Most are small files, so [`small`] is tried first.
 async fn heal_marked(set: &ReplicaSet, gfid: Gfid, job: Job<'_>) -> Result<HealOutcome, Error> {
-    if set.policy != Resolve::Leave || !set.is_ready().await {
+    if set.policy != Resolve::Leave || set.ready_for(gfid).await.is_err() {
         return heal_telling(set, gfid, Scope::Changed, Some(job)).await;
     }
     let session = Session::new(set);
@@ -86,9 +89,7 @@ pub(super) async fn heal_telling(
     scope: Scope,
     job: Option<Job<'_>>,
 ) -> Result<HealOutcome, Error> {
-    if !set.is_ready().await {
-        return Err(Error::NotAllUp);
-    }
+    set.ready_for(gfid).await?;
     let mut session = Session::new(set);
     let looks = session.first_look(gfid).await;
     if is_gone(&session, &looks)? {

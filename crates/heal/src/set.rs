@@ -77,6 +77,14 @@ impl ReplicaSet {
         parent == self.parking_gfid() || parent.is_root() && name == &self.parking_name()[..]
     }
 
+    /// Waits as [`Healable::is_ready`] does, and fails unless the inode's marks say all that its copies have missed.
+    pub(crate) async fn ready_for(&self, gfid: Gfid) -> Result<(), Error> {
+        if !self.is_ready().await {
+            return Err(Error::NotAllUp);
+        }
+        if self.returned.is_unmarked(gfid).await { Err(Error::Unmarked) } else { Ok(()) }
+    }
+
     /// The same bricks, with another rule for split-brain.
     pub fn with_policy(&self, policy: Resolve) -> Self {
         Self {
@@ -141,6 +149,11 @@ impl Healable for ReplicaSet {
     }
 
     async fn heal_batch(&self, files: &[Gfid]) -> Vec<Option<Healed>> {
+        for gfid in files {
+            if self.returned.is_unmarked(*gfid).await {
+                return vec![None; files.len()];
+            }
+        }
         messages::heal(&Session::new(self), files).await
     }
 

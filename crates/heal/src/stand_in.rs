@@ -2,7 +2,7 @@
 //! remember what these have changed last. Without the accusations, clients would read the returned copy, and a heal would
 //! spread its removed names and its older contents.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt as _;
 use mortar_logic::locks::MountId;
@@ -16,22 +16,24 @@ use crate::set::{ReplicaSet, Session};
 
 /// Limits how many inodes are marked concurrently.
 const MARKED_AT_ONCE: usize = 32;
+/// After so many inodes, the bricks are told that the work goes on.
+const REPORTED_EVERY: usize = 1024;
 /// Stands for the session of an absent brick. No mount has accounted for it, so no lost mount is forgotten meanwhile.
 const UNKNOWN: DiskSession = DiskSession(u64::MAX);
 
-/// Returns `false` if a brick was lost meanwhile, or in a mount, which must leave this work to the heal daemon. Other
-/// failures must not keep the set from being healed.
-pub(crate) async fn for_silent_mounts(set: &ReplicaSet) -> bool {
+/// Returns the inodes whose marks a brick has refused: they must not keep the others from being healed. `None` if the work
+/// has failed as a whole, as it does in a mount, which must leave it to the heal daemon.
+pub(crate) async fn for_silent_mounts(set: &ReplicaSet) -> Option<BTreeSet<Gfid>> {
     let session = Session::new(set);
     let disks = set.children.map(|id, child| child.abilities().disk_session.filter(|_| session.there[id]));
     match (StandIn { session, disks }).run().await {
-        Ok(()) => {}
-        Err(Error::NotAllUp | Error::Fop { errno: Errno::ENOTCONN | Errno::EPERM, .. }) => return false,
+        Ok(unmarked) => Some(unmarked),
+        Err(Error::NotAllUp | Error::Fop { errno: Errno::ENOTCONN | Errno::EPERM, .. }) => None,
         Err(error) => {
-            tracing::warn!(volume = %set.name, %error, "cannot mark what a brick may have lost with its power");
+            tracing::warn!(volume = %set.name, %error, "heals wait: cannot find out what a brick has lost with its power");
+            None
         }
     }
-    true
 }
 
 struct StandIn<'a> {
@@ -41,9 +43,9 @@ struct StandIn<'a> {
 }
 
 impl StandIn<'_> {
-    async fn run(&self) -> Result<(), Error> {
+    async fn run(&self) -> Result<BTreeSet<Gfid>, Error> {
         if self.silent_mounts().await?.is_empty() {
-            return Ok(());
+            return Ok(BTreeSet::new());
         }
         // One healer does the work, and the others must not begin before it has ended.
         let lock = self.session.heal_lock(Gfid::ROOT);
@@ -53,11 +55,17 @@ impl StandIn<'_> {
         result
     }
 
-    async fn run_locked(&self) -> Result<(), Error> {
+    async fn run_locked(&self) -> Result<BTreeSet<Gfid>, Error> {
+        let mut unmarked = BTreeSet::new();
         for (mount, returned) in self.silent_mounts().await? {
-            self.account_for(mount, returned).await?;
+            let refused = self.account_for(mount, returned).await?;
+            if let Some((gfid, error)) = refused.first() {
+                let (volume, count) = (&self.session.set.name, refused.len());
+                tracing::warn!(%volume, count, %gfid, %error, "heals of some inodes wait: a brick refuses their marks");
+            }
+            unmarked.extend(refused.into_iter().map(|(gfid, _)| gfid));
         }
-        Ok(())
+        Ok(unmarked)
     }
 
     async fn silent_mounts(&self) -> Result<BTreeMap<MountId, ChildSet>, Error> {
@@ -67,8 +75,10 @@ impl StandIn<'_> {
         Ok(unaccounted(&accounts, &self.disks))
     }
 
-    async fn account_for(&self, mount: MountId, returned: ChildSet) -> Result<(), Error> {
+    /// Returns the inodes that could not be marked. The mount is accounted for only if there are none.
+    async fn account_for(&self, mount: MountId, returned: ChildSet) -> Result<Vec<(Gfid, Error)>, Error> {
         let of_mount = || Dict::new().with(keys::MOUNT, Value::Uint(mount.0));
+        let settled = |sessions: &[DiskSession]| of_mount().with(keys::SESSIONS, DiskSession::pack(sessions));
         let mut changes = BTreeMap::<ChangedInode, ChildSet>::new();
         for (keeper, change) in self.ask(keys::IPC_LAST_CHANGES, of_mount()).await? {
             changes.entry(change).or_insert(ChildSet::NONE).insert(keeper);
@@ -77,15 +87,32 @@ impl StandIn<'_> {
             let (volume, count) = (&self.session.set.name, changes.len());
             tracing::info!(%volume, count, "a brick may have lost the last changes of a silent mount");
         }
-        let accused = futures::stream::iter(changes).map(|(change, keepers)| self.accuse(change, keepers, returned));
-        let results: Vec<_> = accused.buffer_unordered(MARKED_AT_ONCE).collect().await;
-        results.into_iter().collect::<Result<(), _>>()?;
-        let sessions: Vec<_> = returned.iter().filter_map(|child| self.disks[child]).collect();
-        let settled = of_mount().with(keys::SESSIONS, DiskSession::pack(&sessions));
-        self.ask::<Account>(keys::IPC_ACCOUNTED, settled).await.map(drop)
+        let accused = futures::stream::iter(changes)
+            .map(|(change, keepers)| async move { (change.gfid, self.accuse(change, keepers, returned).await) });
+        let results = accused.buffer_unordered(MARKED_AT_ONCE);
+        let (mut results, mut refused, mut marked) = (std::pin::pin!(results), Vec::new(), 0_usize);
+        while let Some((gfid, result)) = results.next().await {
+            match result {
+                Ok(true) => {
+                    marked += 1;
+                    if marked.is_multiple_of(REPORTED_EVERY) {
+                        self.ask::<Account>(keys::IPC_ACCOUNTED, settled(&[])).await?;
+                    }
+                }
+                Ok(false) => {}
+                Err(error @ (Error::NotAllUp | Error::Fop { errno: Errno::ENOTCONN, .. })) => return Err(error),
+                Err(error) => refused.push((gfid, error)),
+            }
+        }
+        if refused.is_empty() {
+            let sessions: Vec<_> = returned.iter().filter_map(|child| self.disks[child]).collect();
+            self.ask::<Account>(keys::IPC_ACCOUNTED, settled(&sessions)).await?;
+        }
+        Ok(refused)
     }
 
-    async fn accuse(&self, change: ChangedInode, keepers: ChildSet, returned: ChildSet) -> Result<(), Error> {
+    /// Returns whether it has set a new mark.
+    async fn accuse(&self, change: ChangedInode, keepers: ChildSet, returned: ChildSet) -> Result<bool, Error> {
         let (session, set) = (&self.session, self.session.set);
         let looks = session.look(change.gfid).await;
         unless_removed(looks.complete())?;
@@ -97,6 +124,7 @@ impl StandIn<'_> {
         let slots = if is_dir && change.slot == Slot::Data { vec![Slot::Entry, Slot::Data] } else { vec![change.slot] };
         // No witness has fenced the returned brick, so a client that uses it alone must win.
         let count = if set.quorum.is_none() { TENTATIVE } else { 1 };
+        let mut has_marked = false;
         for accuser in accusers(keepers, arbiters, absent, &looks.matrix(slots[0])).iter() {
             for accused in returned.iter() {
                 let is_new = |slot: &Slot| looks.matrix(*slot).count(accuser, accused) == 0;
@@ -105,10 +133,11 @@ impl StandIn<'_> {
                     cov_mark::hit!(healer_accuses_for_a_silent_mount);
                     let (accuser, accused) = (ChildSet::only(accuser), ChildSet::only(accused));
                     unless_removed(session.accuse_by(count, change.gfid, accuser, accused, &slots).await)?;
+                    has_marked = true;
                 }
             }
         }
-        Ok(())
+        Ok(has_marked)
     }
 
     /// The elements of all bricks' answers. An older brick has none.

@@ -250,7 +250,13 @@ mod tests {
 
     #[test]
     fn what_belongs_to_a_place_stays_there() {
-        for key in ["trusted.afr.v-client-0", "trusted.glusterfs.dht.linkto", keys::XATTR_MIGRATE_MODE, "trusted.gfid2path.0", "x"] {
+        for key in [
+            "trusted.afr.v-client-0",
+            "trusted.glusterfs.dht.linkto",
+            keys::XATTR_MIGRATE_MODE,
+            "trusted.gfid2path.0",
+            "x",
+        ] {
             assert!(!moves_along(key), "{key}");
         }
         for key in ["user.a", "security.capability", "system.posix_acl_access", "trusted.other"] {

@@ -111,7 +111,7 @@ pub const IPC_ROSTER: i32 = 0x6d6f_000d;
 /// IPC's `op` by which a mount that ends says that each of its changes is synced on all copies, or marked.
 pub const IPC_HANDED_OVER: i32 = 0x6d6f_000e;
 /// IPC's `op` by which a mount says that it has accounted for these [`SESSIONS`] of its bricks' disks. A healer says it
-/// for the [`MOUNT`] in whose place it has done so.
+/// for the [`MOUNT`] in whose place it has done so, and without sessions while it is at work for that mount.
 pub const IPC_ACCOUNTED: i32 = 0x6d6f_000f;
 pub const SESSIONS: &str = "mortar.sessions";
 pub const MOUNT: &str = "mortar.mount";

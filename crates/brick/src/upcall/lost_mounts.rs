@@ -35,6 +35,9 @@ impl PromiseLayer {
             (.., Some(_)) if !is_healer => return Err(Errno::EPERM.into()),
             (keys::IPC_HANDED_OVER, Some(own), _) => self.forget_mount(own),
             (keys::IPC_ACCOUNTED, Some(own), _) => self.accounts.lock().hear(own, &sessions?),
+            (keys::IPC_ACCOUNTED, _, Some(_)) if sessions.as_ref().is_ok_and(Vec::is_empty) => {
+                self.accounts.lock().prolong(self.started.elapsed());
+            }
             (keys::IPC_ACCOUNTED, _, Some(other)) => self.accounts.lock().settle(other, &sessions?),
             (keys::IPC_LAST_CHANGES, _, Some(other)) => answers = Some(ChangedInode::pack(&self.recent.last_of(other))),
             // A healer names the sessions of all bricks. A client, which may be a mover, names the one that it waits for.

@@ -174,7 +174,9 @@ impl Worker {
                     wait
                 }
                 // A brick that comes up wakes us.
-                Err(Error::NotAllUp) => self.heal_timeout,
+                Err(Error::NotAllUp) if !self.can_heal() => self.heal_timeout,
+                // The accusations after a power cut have failed.
+                Err(Error::NotAllUp) => INDEX_INTERVAL_MAX.min(self.heal_timeout),
                 Err(error) => {
                     tracing::warn!(volume = %self.set.name(), %error, "the sweep failed");
                     RETRY_MAX.min(self.heal_timeout)

@@ -13,6 +13,7 @@ mod more;
 mod on_access;
 mod scenarios;
 mod sharded;
+mod silent_mounts;
 mod split_brain;
 mod together;
 mod tree;

@@ -17,7 +17,7 @@ use crate::locks::MountId;
 pub const SESSIONS_MAX: usize = 64;
 /// So many lost mounts are remembered while no healer asks.
 const LOST_MAX: usize = 1024;
-/// Clients do not wait longer for the accusations of a silent mount: no healer may be running.
+/// Clients do not wait longer for the accusations of a silent mount, unless a healer reports progress: none may be running.
 const AWAITED_FOR: Duration = Duration::from_secs(120);
 
 /// An element of a list that travels as one value.
@@ -162,6 +162,11 @@ impl Accounts {
         accounts
     }
 
+    /// Notes that a healer is setting accusations, so that clients go on waiting.
+    pub fn prolong(&mut self, now: Duration) {
+        self.awaited.iter_mut().for_each(|(_, since)| *since = now);
+    }
+
     pub fn of(&self, sessions: &[DiskSession]) -> Vec<Account> {
         let accounts = self.mounts.iter().flat_map(|(&mount, known)| {
             sessions.iter().map(move |&session| Account {
@@ -254,6 +259,15 @@ mod tests {
         let mut waits = |at| brick.awaited(&AFTER, AWAITED_FOR * at).iter().any(|account| !account.is_settled);
         assert_eq!([waits(5), waits(5), waits(6)], [true, true, false]);
         assert!(missed(&[&brick]).is_some(), "a healer still stands in");
+    }
+
+    #[test]
+    fn clients_wait_as_long_as_a_healer_reports_progress() {
+        let mut brick = having_heard(&BEFORE);
+        brick.awaited(&AFTER, Duration::ZERO);
+        brick.prolong(AWAITED_FOR / 2);
+        let mut waits = |at| brick.awaited(&AFTER, AWAITED_FOR * at).iter().any(|account| !account.is_settled);
+        assert_eq!([waits(1), waits(2)], [true, false]);
     }
 
     fn round_trip<T: Packed + Copy + PartialEq + std::fmt::Debug>(element: T) {

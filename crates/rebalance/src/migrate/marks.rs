@@ -55,6 +55,8 @@ impl Move<'_> {
     pub(super) async fn swap_mode(&self, mode: u32) -> Result<ChangeReply, Error> {
         let stat = Iatt { mode, ..Iatt::default() };
         let xdata = Some(Dict::new().with(keys::XATTR_MIGRATE_MODE, Value::Uint(4)));
-        self.mover.must(self.source(), Setattr { gfid: self.file().gfid, stat, valid: setattr_valid::MODE, xdata }).await
+        self.mover
+            .must(self.source(), Setattr { gfid: self.file().gfid, stat, valid: setattr_valid::MODE, xdata })
+            .await
     }
 }
