@@ -270,3 +270,23 @@ async fn a_former_name_goes_although_a_third_copy_lacks_the_file() {
         assert_eq!(Files(brick).read("new").await.unwrap(), "mail");
     }
 }
+
+/// As when a process tries for a lock file, with a file that it has made while a brick was away.
+#[tokio::test]
+async fn a_taken_name_is_refused_as_such_although_a_copy_lacks_the_file() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(3);
+    let files = Files(&cluster.client.top);
+    for directory in ["locks", "own"] {
+        files.mkdir(directory).await.unwrap();
+    }
+    files.create("locks/lock", b"theirs").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.down(2);
+    files.create("own/file", b"ours").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.up(2);
+    assert_eq!(files.link("own/file", "locks/lock").await, Err(Errno::EEXIST));
+}

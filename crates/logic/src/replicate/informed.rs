@@ -91,10 +91,14 @@ fn unaccused(reports: &SubvolMap<PresenceReport>, some: ChildSet) -> ChildSet {
 pub fn is_contested(outcomes: &SubvolMap<Outcome>, informed: Option<ChildSet>, is_mixed: bool) -> bool {
     let done = outcomes.select(|_, outcome| *outcome == Outcome::Done);
     let is_refusal = |outcome: &Outcome| matches!(outcome, Outcome::Failed(errno) if *errno != Errno::ENOTCONN);
-    let is_refused = outcomes.iter().any(|(_, outcome)| is_refusal(outcome));
+    let mut refusals = outcomes.iter().map(|(_, outcome)| outcome).filter(|outcome| is_refusal(outcome));
+    let first = refusals.next();
+    if done.is_empty() {
+        return refusals.any(|other| Some(other) != first);
+    }
     // Only copies that are remembered as stale made the change. They may have been healed since.
     let is_doubted = informed.is_some_and(|informed| !informed.is_empty() && informed.and(done).is_empty());
-    !done.is_empty() && (is_refused || is_doubted || is_mixed)
+    first.is_some() || is_doubted || is_mixed
 }
 
 /// The copies that are informed about all of several objects. If there are none, and no informed copy of one object is
@@ -197,6 +201,7 @@ mod tests {
         assert!(check([Outcome::Done, Outcome::NotTried], Some(&[0, 1]), false));
         assert!(!check([Outcome::Done, Outcome::Failed(Errno::ENOTCONN)], Some(&[1, 1]), false));
         assert!(!check([exists, exists], Some(&[1, 1]), false), "all say the same");
+        assert!(check([exists, Outcome::Failed(Errno::ENOENT)], Some(&[1, 1]), false));
     }
 
     #[test]

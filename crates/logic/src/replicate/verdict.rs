@@ -95,7 +95,7 @@ pub fn judge(outcomes: &SubvolMap<Outcome>, terms: &Terms) -> Verdict {
         })
     };
     if done.is_empty() {
-        let errno = final_errno(errnos());
+        let errno = errno_of_failure(outcomes, terms);
         let lost = outcomes.select(|_, outcome| *outcome == Outcome::Failed(Errno::ENOTCONN));
         let refusing = outcomes.select(|_, outcome| *outcome == Outcome::Failed(errno));
         if terms.slot == Slot::Entry
@@ -132,6 +132,26 @@ pub fn judge(outcomes: &SubvolMap<Outcome>, terms: &Terms) -> Verdict {
     let from = preferred.first().expect("one did it, and one of the good if they are known");
     let missed = ChildSet::all(outcomes.len()).minus(done);
     verdict(Answer::From(from), if missed.is_empty() { Mark::Clean } else { Mark::Accuse(missed) })
+}
+
+/// The errno of a change that no copy has made. The good copies decide, because a stale one may lack the inode and would
+/// turn their EEXIST into ENOENT. ENODATA, for a name, only says that a heal has not given the directory its layout yet.
+fn errno_of_failure(outcomes: &SubvolMap<Outcome>, terms: &Terms) -> Errno {
+    let failures = || {
+        outcomes.iter().filter_map(|(id, outcome)| match outcome {
+            Outcome::Failed(errno) => Some((id, *errno)),
+            _ => None,
+        })
+    };
+    let counts = |(id, errno): &(SubvolId, Errno)| {
+        terms.good.is_none_or(|good| good[*id]) && (terms.slot != Slot::Entry || *errno != Errno::ENODATA)
+    };
+    match final_errno(failures().filter(counts).map(|(_, errno)| errno)) {
+        Errno::ENOTCONN => final_errno(failures().map(|(_, errno)| errno)),
+        // Both say that the inode is gone, and applications expect ENOENT.
+        Errno::ESTALE if failures().any(|(_, errno)| errno == Errno::ENOENT) => Errno::ENOENT,
+        errno => errno,
+    }
 }
 
 /// The good copies that were shorter than another good one. `sizes`: each copy's size before a change, with no other
@@ -338,6 +358,18 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_copy_that_is_being_healed_does_not_choose_the_errno() {
+        let answer = |last, good: &[u8]| {
+            let terms = Terms { slot: Slot::Entry, quorum: Quorum::Auto, good: Some(set(good)), refused: None };
+            judge(&vec![Failed(Errno::EEXIST), Failed(Errno::EEXIST), Failed(last)].into(), &terms).answer
+        };
+        assert_eq!(answer(Errno::ENOENT, &[1, 1, 0]), Answer::Error(Errno::EEXIST));
+        assert_eq!(answer(Errno::ENODATA, &[1, 1, 1]), Answer::Error(Errno::EEXIST));
+        assert_eq!(answer(Errno::ENOENT, &[0, 0, 1]), Answer::Error(Errno::ENOENT));
+        assert_eq!(answer(Errno::ENOENT, &[0, 0, 0]), Answer::Error(Errno::ENOENT));
     }
 
     #[test]
