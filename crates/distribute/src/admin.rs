@@ -20,6 +20,7 @@ use crate::state::subvols::{failures, worst};
 use crate::steps::ask::{look_everywhere, nameless};
 use crate::steps::lock::Locker;
 use crate::steps::own_requests::{internal, internal_xdata};
+use crate::steps::sync::sync_everywhere;
 
 /// Where a name belongs and where its data is.
 #[derive(Clone)]
@@ -165,6 +166,8 @@ impl Admin {
     async fn settle(&self, ctx: &Context, gfid: Gfid, commit_hash: u32) -> Outcome<()> {
         let root = internal(ctx);
         let set = self.members.set();
+        // Otherwise a power cut could bring back the source of a move, which no removal in a settled directory looks for.
+        sync_everywhere(&root, &set, gfid).await?;
         let held = self.locker.lock(layout_locks(&set, gfid)).await?;
         let root = held.context(&root);
         let replies = look_everywhere(&root, &set, &nameless(gfid), None).await;

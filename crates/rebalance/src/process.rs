@@ -89,15 +89,19 @@ async fn work(options: Options, server: Endpoint, desk: Arc<JobControl>) {
     let checkpoint = Arc::new(CheckpointFile::new(&options.checkpoint));
     let job = Job { mode, task, node: options.node_uuid, path, dry_run, checkpoint, level };
     let mut running = std::pin::pin!(crawl::run(job, volume, Arc::clone(&desk)));
-    tokio::select! {
-        () = &mut running => desk.orders.ended().await,
+    let has_changed = tokio::select! {
+        () = &mut running => false,
         () = becomes_other(&mut volfile, &text) => {
             tracing::info!("the volume has changed: a new process continues the rebalance");
             desk.order(Control::Stop);
             running.await;
+            true
         }
+    };
+    graph.leave().await;
+    if !has_changed {
+        desk.orders.ended().await;
     }
-    drop(graph);
 }
 
 /// Connects to the volfile server, retrying until it has the volfile. `None` if the job is stopped first.

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use crate::faults::LostReplies;
 use crate::lead::Lead;
-use crate::link::LinkOptions;
+use crate::link::{LinkOptions, Role};
 use crate::standstill::Standstill;
 
 /// The op-version that clients of GlusterFS 10 announce.
@@ -243,7 +243,8 @@ impl Brick {
             believes: options.promises.then_some(2 * PROMISED_FOR),
             process: Some(owner.to_string().into()),
             drops_missing: true,
-            is_background: options.is_healer,
+            is_background: options.role != Role::Mount,
+            is_mover: options.role == Role::Mover,
             answers_greetings: false,
             mount: Some(mount.to_string()),
         };

@@ -35,6 +35,14 @@ const SILENT_MS_MAX: u64 = 5_000;
 /// A brick notices within this time that a silent connection was given up.
 pub(crate) const NOTICED_WITHIN_MS: u64 = 6_000;
 
+/// What a client is to the bricks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Role {
+    Mount,
+    Healer,
+    Mover,
+}
+
 /// How a link behaves.
 #[derive(Clone, Copy, Debug)]
 pub struct LinkOptions {
@@ -44,8 +52,7 @@ pub struct LinkOptions {
     pub promises: bool,
     /// The client sends contended changes to the lead, which is the first brick.
     pub leads: bool,
-    /// The client is a healer or a mover.
-    pub is_healer: bool,
+    pub role: Role,
     /// Requests that were in the socket when the client gave the connection up still reach the brick, if the network
     /// returns before the brick notices the disconnect.
     pub late_delivery: bool,

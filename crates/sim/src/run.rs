@@ -20,7 +20,7 @@ use crate::faults::{Client, Faults};
 use crate::history::{Register, THE_END, Value};
 use crate::kernel::Kernel;
 use crate::lead::Lead;
-use crate::link::{Link, LinkHandle, LinkOptions};
+use crate::link::{Link, LinkHandle, LinkOptions, Role};
 use crate::net::Net;
 use crate::replicas::{Replicas, handles, heal_now_and_then, heal_to_the_end, may_have_gaps};
 use crate::scenario::{FAULTS_MS, FaultSet, RECOVERY_MS, Scenario, Setup};
@@ -117,7 +117,7 @@ impl Play {
             compounds: setup.plant.is_none() && rng.chance(60),
             promises: setup.caches,
             leads: setup.leads,
-            is_healer: false,
+            role: Role::Mount,
             late_delivery: setup.faults.late_delivery,
             folder: "",
             plant: setup.plant,
@@ -144,7 +144,7 @@ impl Play {
             links.push(own);
         }
         // The healer has no planted bug of its own.
-        let healer_options = LinkOptions { plant: None, promises: false, is_healer: true, ..link_options };
+        let healer_options = LinkOptions { plant: None, promises: false, role: Role::Healer, ..link_options };
         let own: Vec<Arc<Link>> =
             bricks.iter().map(|brick| Link::new(9, brick, &net, rng.fork(), trace, healer_options)).collect();
         let heal_set = Arc::new(replicas.healer(handles(&own)));

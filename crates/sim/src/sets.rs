@@ -37,7 +37,7 @@ use crate::faults::{self, Faults};
 use crate::growth::check::{self, Side};
 use crate::kernel::Kernel;
 use crate::lead::{LEADING, Lead};
-use crate::link::{Link, LinkOptions};
+use crate::link::{Link, LinkOptions, Role};
 use crate::managed::{MOVING, ManagedVolume, VolumeAdmin};
 use crate::net::Net;
 use crate::pair::Event;
@@ -152,7 +152,7 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
         compounds: setup.plant.is_none() && rng.chance(60),
         promises: setup.caches,
         leads: setup.leads,
-        is_healer: false,
+        role: Role::Mount,
         late_delivery: setup.faults.late_delivery,
         folder: "",
         plant: setup.plant,
@@ -239,7 +239,7 @@ impl SetsPlay {
         // Healers have no planted bugs.
         let links = self.connect(
             HEALING + replicas.number,
-            LinkOptions { plant: None, promises: false, is_healer: true, ..self.link_options },
+            LinkOptions { plant: None, promises: false, role: Role::Healer, ..self.link_options },
         );
         let set = replicas.healer(handles(&links[replicas.bricks()]));
         let set = Arc::new(ReplicaSet { is_witnessed: self.pool.is_some(), ..set });
@@ -362,7 +362,7 @@ impl SetsPlay {
     ) -> impl Future<Output = Result<(), String>> + use<> {
         let (mut links, scenario) = (links.to_vec(), self.setup.scenario);
         let admin = self.managed.clone().map(|volume| {
-            let options = LinkOptions { promises: false, ..self.link_options };
+            let options = LinkOptions { promises: false, role: Role::Mover, ..self.link_options };
             let members = if scenario.sets() > 1 { scenario.bricks() } else { 0 };
             let movers: Vec<_> = (0..members).map(|number| self.connect(MOVING + number, options)).collect();
             links.extend(movers.clone());

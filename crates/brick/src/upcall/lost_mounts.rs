@@ -1,6 +1,6 @@
 //! The latest changes of a mount that cannot answer for them itself (ADR 10). If it has gone without handing them over,
 //! the brick marks them, so that a heal compares their copies. If it misses another brick's power cut, a healer asks for
-//! them. [`mortar_logic::replicate::recent_changes`] decides which these are.
+//! them. [`mortar_logic::replicate::recent_changes`] decides which these are. A mover counts as a mount here.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -29,7 +29,8 @@ impl PromiseLayer {
         let sessions = xdata.get_bytes(keys::SESSIONS).and_then(|bytes| DiskSession::unpack(bytes));
         let sessions = sessions.filter(|sessions| sessions.len() <= SESSIONS_MAX).ok_or(Errno::EINVAL);
         let other = xdata.get_u64(keys::MOUNT).map(MountId);
-        let is_healer = self.clients.read().get(&client).is_some_and(|client| client.activity.is_none());
+        let is_healer =
+            self.clients.read().get(&client).is_some_and(|client| client.activity.is_none() && client.mount.is_none());
         let mut answers = None;
         match (ipc.op, self.remembered_as(client), other) {
             (.., Some(_)) if !is_healer => return Err(Errno::EPERM.into()),
@@ -40,7 +41,7 @@ impl PromiseLayer {
             }
             (keys::IPC_ACCOUNTED, _, Some(other)) => self.accounts.lock().settle(other, &sessions?),
             (keys::IPC_LAST_CHANGES, _, Some(other)) => answers = Some(ChangedInode::pack(&self.recent.last_of(other))),
-            // A healer names the sessions of all bricks. A client, which may be a mover, names the one that it waits for.
+            // A healer names the sessions of all bricks. A client, which may be an older mover, names the one that it waits for.
             (keys::IPC_ACCOUNTS, ..) if is_healer && sessions.as_ref().is_ok_and(|sessions| sessions.len() > 1) => {
                 let sessions = sessions?;
                 let outlived = self.accounts.lock().outlived(&sessions, self.started.elapsed());

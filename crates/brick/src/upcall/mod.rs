@@ -156,7 +156,7 @@ struct Client {
     promised: Option<Duration>,
     /// The id of the client's process, the same at every brick.
     process: Option<Arc<str>>,
-    /// The same as a number, if the process is one of Mortar's mounts or a lead.
+    /// The same as a number, if the process is one of Mortar's mounts, leads or movers.
     mount: Option<MountId>,
     drops_missing: bool,
     /// `None` for healers and movers: they do everything under the locks that changes take as well.
@@ -184,6 +184,8 @@ pub struct Newcomer {
     pub process: Option<Arc<str>>,
     /// The client heals or moves files.
     pub is_background: bool,
+    /// The client is a mover of Mortar. It does not sync all that it changes, so its changes are remembered like a mount's.
+    pub is_mover: bool,
     /// See [`keys::ANSWERS_GREETINGS`].
     pub answers_greetings: bool,
     /// The mount's name, the same on all its connections; `None` unless it understands [`Recalled::EVICTED`].
@@ -258,7 +260,8 @@ impl PromiseLayer {
         let (touch, since) = self.evictions.connect(name, mount.is_some());
         let (drops_missing, touch) = (newcomer.drops_missing, Arc::new(touch));
         let (process, is_expendable) = (newcomer.process.clone(), newcomer.is_background && newcomer.answers_greetings);
-        let mount = process.as_deref().filter(|_| newcomer.mount.is_some() && activity.is_some()).map(MountId::of);
+        let is_remembered = newcomer.is_mover || newcomer.mount.is_some() && activity.is_some();
+        let mount = process.as_deref().filter(|_| is_remembered).map(MountId::of);
         let known = Client { sink, promised, process, mount, drops_missing, activity, touch, is_expendable };
         self.clients.write().insert(client, known);
         since

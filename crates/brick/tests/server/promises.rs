@@ -103,6 +103,7 @@ impl Mount {
             drops_missing,
             process: Some(client.to_string().into()),
             is_background: false,
+            is_mover: false,
             answers_greetings: true,
             mount: Some(client.to_string()),
         };

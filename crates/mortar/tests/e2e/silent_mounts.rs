@@ -1,4 +1,4 @@
-//! A server loses power, and the mount whose unsynced changes it forgets cannot accuse it.
+//! A server loses power, and the mount or mover whose unsynced changes it forgets cannot accuse it.
 
 use anyhow::{Result, ensure};
 use mortar_testkit::lab::Lab;
@@ -72,5 +72,74 @@ fn no_mount_reads_the_returned_brick_before_it_is_accused() {
         lab.host("kolab").ok(&format!("sleep 3 && cd {SPOOL} && {ARE_MADE}"))?;
         volume(&lab, "heal imap0 enable")?;
         both_bricks_get_the_changes(&lab)
+    });
+}
+
+/// Fills the directory `d`, adds the `new` bricks, and lets gfs1 keep unsynced changes in memory.
+fn begin_growth(lab: &Lab, new: &str) -> Result<()> {
+    cluster::mount_spool(lab)?;
+    lab.host("kolab")
+        .ok(&format!("mkdir {SPOOL}/d && cd {SPOOL}/d && for n in $(seq 40); do echo $n > $n; done; sync . *"))?;
+    volume(lab, &format!("add-brick imap0 {new} force"))?;
+    lab.host("gfs1").ok("mount -o remount,commit=600 /srv/gfs").map(drop)
+}
+
+/// Removes the files that have moved to gfs2's new brick, and returns their names.
+fn remove_moved(lab: &Lab) -> Result<String> {
+    let moved = lab.host("gfs2").ok("find /srv/gfs/new/d -type f ! -perm 1000 -printf '%f '")?;
+    ensure!(!moved.is_empty(), "no file has moved");
+    lab.host("kolab").ok(&format!("cd {SPOOL}/d && rm {moved} && sync ."))?;
+    Ok(moved)
+}
+
+fn none_is_back(lab: &Lab, removed: &str) -> Result<()> {
+    let listed = lab.host("kolab").ok(&format!("ls {SPOOL}/d"))?;
+    let back: Vec<_> = listed.lines().filter(|name| removed.split(' ').any(|gone| gone == *name)).collect();
+    ensure!(back.is_empty(), "removed files are back: {back:?}");
+    Ok(())
+}
+
+#[test]
+fn a_power_cut_during_a_rebalance_brings_no_removed_file_back() {
+    run("a_power_cut_during_a_rebalance_brings_no_removed_file_back", || {
+        let lab = cluster::imap0()?;
+        let (gfs1, gfs2) = (lab.host("gfs1"), lab.host("gfs2"));
+        begin_growth(&lab, "@new gfs2:/srv/gfs/new")?;
+        // Locked files stay, so that the movers wait and do not end.
+        let locks = "for n in $(seq 12); do flock $n sleep 300 & done; sleep 1";
+        lab.host("kolab").ok(&format!("cd {SPOOL}/d && ({locks}) >/dev/null 2>&1"))?;
+        volume(&lab, "rebalance imap0 start force")?;
+        let count = "find /srv/gfs/brick/d -type f | wc -l";
+        soon(gfs2, &format!("n=$({count}) && sleep 1 && test $n -lt 40 -a $n = $({count})"))?;
+        // The other mover would accuse gfs1 for the same directory.
+        ensure!(gfs2.signal(" rebalance ", Signal::STOP) > 0, "there is no mover");
+        gfs1.cut_power()?;
+        let removed = remove_moved(&lab)?;
+        gfs1.restore_power()?;
+        cluster::start_daemon(gfs1)?;
+        cluster::healed(&lab, PATIENCE)?;
+        none_is_back(&lab, &removed)
+    });
+}
+
+#[test]
+fn a_power_cut_after_a_rebalance_brings_no_removed_file_back() {
+    run("a_power_cut_after_a_rebalance_brings_no_removed_file_back", || {
+        let lab = cluster::lab(2)?;
+        let gfs1 = lab.host("gfs1");
+        gfs1.ok("gluster peer probe gfs2")?;
+        volume(&lab, "create imap0 @brick")?;
+        volume(&lab, "start imap0")?;
+        begin_growth(&lab, "gfs2:/srv/gfs/new")?;
+        volume(&lab, "rebalance imap0 start force")?;
+        soon(
+            gfs1,
+            "gluster volume rebalance imap0 status | awk '/completed/ {n++} /in progress/ {exit 1} END {exit !n}'",
+        )?;
+        gfs1.cut_power()?;
+        gfs1.restore_power()?;
+        cluster::start_daemon(gfs1)?;
+        soon(lab.host("kolab"), &format!("sync {SPOOL}/d"))?;
+        none_is_back(&lab, &remove_moved(&lab)?)
     });
 }

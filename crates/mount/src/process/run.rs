@@ -32,10 +32,6 @@ use crate::process::control::Control;
 use crate::process::running::{self, Running};
 use crate::process::watchdog::Watchdog;
 
-/// How long an unmount waits for the bricks to take back locks and marks.
-const QUIESCE_LIMIT: Duration = Duration::from_secs(5);
-/// How long an unmounted volume waits for the bricks to sync its last changes.
-const HAND_OVER_LIMIT: Duration = Duration::from_secs(20);
 /// How long a call is repeated that lacks a copy although all bricks are up: a copy that is being healed refuses a change
 /// whose lead was late, and a slow call may fail long after a brick's return.
 const PASSES_WITHIN: Duration = Duration::from_secs(3);
@@ -252,7 +248,7 @@ async fn serve_until_unmounted(options: &Options, mut ready: Ready) -> Result<()
         result = &mut ended => {
             tracing::info!("unmounted");
             top.all_done().await;
-            quiesce(&switch).await;
+            switch.graph().leave().await;
             return Ok(result?);
         }
         () = &mut followed => {}
@@ -265,7 +261,7 @@ async fn serve_until_unmounted(options: &Options, mut ready: Ready) -> Result<()
     }
     let result = ended.await;
     top.all_done().await;
-    quiesce(&switch).await;
+    switch.graph().leave().await;
     Ok(result?)
 }
 
@@ -283,22 +279,6 @@ fn goes_on_waiting(switch: &Arc<Switch>, is_hard: bool) -> impl Fn(&Context, Dur
                 || switch.awaits_new_brick(waited)
                 || switch.graph().bricks().iter().any(is_awaited))
             && !ctx.thread.is_some_and(signals::is_killed)
-    }
-}
-
-/// Releases the locks and marks that the replicate layers hold, so that no dirty mark is left for the healer, and
-/// hands the unsynced changes over. A brick that does not answer must not keep the process alive: its marks are healed
-/// when it returns.
-async fn quiesce(switch: &Switch) {
-    for set in switch.graph().sets() {
-        if tokio::time::timeout(QUIESCE_LIMIT, set.layer.quiesce()).await.is_err() {
-            tracing::warn!("a brick does not answer; its locks end with the connection");
-        }
-    }
-    let graph = switch.graph();
-    let handed_over = futures::future::join_all(graph.sets().iter().map(|set| set.layer.hand_over()));
-    if tokio::time::timeout(HAND_OVER_LIMIT, handed_over).await.is_err() {
-        tracing::warn!("the bricks have not synced the last changes in time");
     }
 }
 

@@ -18,7 +18,7 @@ use super::config::{CLIENTS_MAX, Config, World};
 use super::faults::GrowthFaults;
 use super::mount::Mount;
 use crate::actor::Stage;
-use crate::link::LinkOptions;
+use crate::link::{LinkOptions, Role};
 use crate::net::Net;
 use crate::scenario::Setup;
 use crate::trace::Trace;
@@ -41,7 +41,7 @@ pub async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
         compounds: false,
         promises: false,
         leads: false,
-        is_healer: false,
+        role: Role::Mount,
         late_delivery: setup.faults.late_delivery,
         folder: "",
         plant,

@@ -106,9 +106,7 @@ impl VolumeAdmin {
         let (node, checkpoint, control) = (member(number), Arc::<Shelf>::default(), JobControl::new(mode, false));
         let job = Job { mode, task, node, path: None, dry_run: false, checkpoint, level: Level::Fixed(4) };
         crawl::run(job, volume, Arc::clone(&control)).await;
-        for set in graph.sets() {
-            set.layer.quiesce().await;
-        }
+        graph.leave().await;
         // The process ends.
         self.movers[number].iter().for_each(Link::give_up);
         let done = control.progress();

@@ -7,6 +7,7 @@
 mod build;
 mod kind;
 pub mod lead;
+mod leave;
 mod overrides;
 mod wait;
 mod wiring;

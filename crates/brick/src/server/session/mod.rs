@@ -38,7 +38,8 @@ use crate::options::ServerOptions;
 use crate::upcall::Newcomer;
 
 /// Processes that work in the background, by the names that they give themselves (`process-name` of SETVOLUME).
-const BACKGROUND: [&str; 4] = ["rebalance", HEALER, "glfsheal", "mortard"];
+const BACKGROUND: [&str; 4] = [MOVER, HEALER, "glfsheal", "mortard"];
+const MOVER: &str = "rebalance";
 /// The process name of heal daemons. They must not slow down requests of clients.
 const HEALER: &str = "glustershd";
 /// How long other clients wait for the locks of a client whose host acknowledges nothing, or which reads no data. A
@@ -254,12 +255,14 @@ impl ClientSession {
             self.brick.stack.locks.connect(self.id(), bound.op_version, Arc::clone(&sink));
             self.brick.stack.locks.set_name(self.id(), format!("{} ({})", bound.process_uuid, self.connection.peer()));
             self.brick.stack.locks.identify(self.id(), MountId::of(connection_name::client(&bound.process_uuid)));
+            let answers_greetings = params.contains(keys::ANSWERS_GREETINGS);
             let newcomer = Newcomer {
                 believes: params.get_u64(keys::PROMISES).map(Duration::from_millis),
                 process: connection_name::context(&bound.process_uuid).map(Arc::from),
                 drops_missing: params.contains(keys::DROPS_MISSING),
                 is_background: is_background(&bound),
-                answers_greetings: params.contains(keys::ANSWERS_GREETINGS),
+                is_mover: answers_greetings && bound.trusted && bound.process_name == MOVER,
+                answers_greetings,
                 mount: params
                     .contains(keys::EVICTIONS)
                     .then(|| connection_name::client(&bound.process_uuid).to_owned()),

@@ -1,0 +1,29 @@
+//! What a process that has changed the volume does before it ends.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::timeout;
+
+use super::Graph;
+
+/// How long it waits for the bricks to take back locks and marks.
+const QUIESCE_LIMIT: Duration = Duration::from_secs(5);
+/// How long it waits for the bricks to sync its last changes.
+const HAND_OVER_LIMIT: Duration = Duration::from_secs(20);
+
+impl Graph {
+    /// Releases the locks and marks that the replicate layers hold, so that no dirty mark is left for the healer, and
+    /// hands the unsynced changes over. A brick that does not answer must not keep the process alive: its marks are healed
+    /// when it returns.
+    pub async fn leave(&self) {
+        for set in self.sets() {
+            if timeout(QUIESCE_LIMIT, set.layer.quiesce()).await.is_err() {
+                tracing::warn!("a brick does not answer; its locks end with the connection");
+            }
+        }
+        if timeout(HAND_OVER_LIMIT, join_all(self.sets().iter().map(|set| set.layer.hand_over()))).await.is_err() {
+            tracing::warn!("the bricks have not synced the last changes in time");
+        }
+    }
+}
