@@ -88,7 +88,7 @@ impl BrickOptions {
         Ok(Self {
             is_arbiter: Layer::find(volfile, "features/arbiter").is_some(),
             locks: locks_options(volfile)?,
-            upcall: upcall::UpcallOptions { is_replica: store.lists_changed_dirs, ..upcall_options(volfile)? },
+            upcall: upcall::UpcallOptions { is_replica: store.lists_changes, ..upcall_options(volfile)? },
             store,
             server: server_options(volfile, &server, &name)?,
             name,
@@ -126,7 +126,7 @@ fn store_options(volfile: &Volfile, node_uuid: Option<Gfid>) -> Result<StoreOpti
     if let Some(index) = Layer::find(volfile, "features/index") {
         index.list("xattrop-pending-watchlist", &mut options.pending_watchlist);
         index.list("xattrop-dirty-watchlist", &mut options.dirty_watchlist);
-        options.lists_changed_dirs = index.switch("changed-directories", false)?;
+        options.lists_changes = index.switch("changed-directories", false)?;
     }
     Ok(options)
 }

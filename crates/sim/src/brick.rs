@@ -37,7 +37,7 @@ pub struct Brick {
     pub disk: Arc<Disk>,
     /// Whether the brick's server is paused.
     pub(crate) standstill: Standstill,
-    lists_changed_dirs: bool,
+    lists_changes: bool,
     process: Mutex<Option<Process>>,
     next_client: AtomicU64,
     next_mount: AtomicU64,
@@ -94,14 +94,14 @@ impl Process {
 }
 
 impl Brick {
-    pub fn new(id: usize, disk: Arc<Disk>, lists_changed_dirs: bool) -> Arc<Self> {
+    pub fn new(id: usize, disk: Arc<Disk>, lists_changes: bool) -> Arc<Self> {
         let (process, has_power) = (Mutex::new(None), AtomicBool::new(true));
         let (next_client, next_mount) = (AtomicU64::new(1), AtomicU64::new(1));
         let brick = Self {
             id,
             disk,
             standstill: Standstill::default(),
-            lists_changed_dirs,
+            lists_changes,
             process,
             next_client,
             next_mount,
@@ -151,8 +151,8 @@ impl Brick {
         let mut process = self.process.lock();
         if process.is_none() && self.has_power.load(Ordering::Relaxed) && self.is_in_service.load(Ordering::Relaxed) {
             self.was_filling.store(self.disk.is_filling(), Ordering::Relaxed);
-            if self.lists_changed_dirs {
-                self.disk.mark_changed_dirs();
+            if self.lists_changes {
+                self.disk.mark_listed_changes();
             }
             let inner = Arc::clone(&self.disk) as Arc<dyn Fops>;
             let locks = Locks::new(inner, format!("sim:/{}", self.id), &Config::default());
@@ -160,7 +160,7 @@ impl Brick {
                 inodes_max: PROMISES_MAX,
                 alone_after: ALONE_AFTER,
                 apart_after: APART_AFTER,
-                is_replica: self.lists_changed_dirs,
+                is_replica: self.lists_changes,
                 ..upcall::UpcallOptions::default()
             };
             let promises = PromiseLayer::new(&locks, Arc::clone(&self.disk) as _, options);

@@ -109,7 +109,7 @@ pub struct Setup {
     pub folders: bool,
     /// Clients send contended changes to the lead, which is the first brick of each replica set.
     pub leads: bool,
-    /// Bricks keep no list of lately changed directories, like GlusterFS's.
+    /// Bricks keep no list of their last changes, like GlusterFS's.
     pub unlisted: bool,
     /// Clients run the pool's volfiles, and an admin changes the volume meanwhile.
     pub managed: bool,

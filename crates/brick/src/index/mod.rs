@@ -12,11 +12,11 @@
 //! Source: GlusterFS `xlators/features/index/src/index.c`.
 //!
 //! ```text
-//! changed_dirs  the directories in which names have changed lately, for a comparison after a crash
+//! change_list   the inodes whose names or attributes have changed lately, for a comparison after a crash
 //! folder        one folder of the index: its base file and the links to it
 //! ```
 
-pub(crate) mod changed_dirs;
+pub mod change_list;
 mod folder;
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};

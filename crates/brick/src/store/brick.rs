@@ -15,7 +15,7 @@ use rustix::fs::Stat;
 
 use crate::done::{Done, once};
 use crate::index::Index;
-use crate::index::changed_dirs::ChangedDirs;
+use crate::index::change_list::ChangeList;
 use crate::intents::Intents;
 use crate::store::changes::Changes;
 use crate::store::fops::attrs::Stats;
@@ -44,7 +44,7 @@ use crate::tree::options::StoreOptions;
 pub(crate) struct StoreParts {
     pub(crate) tree: Arc<Tree>,
     pub(crate) index: Index,
-    pub(crate) changed_dirs: Arc<ChangedDirs>,
+    pub(crate) change_list: Arc<ChangeList>,
     pub(crate) intents: Arc<Intents>,
     pub(crate) landfill: Arc<Landfill>,
     /// Whether anything may have changed since [`super::Store::commit_in_time`] last began a sync.
@@ -63,20 +63,20 @@ pub(crate) struct OpenedBrick {
     /// Device and inode number of `.glusterfs`.
     pub(crate) hidden: (u64, u64),
     pub(crate) index: Index,
-    pub(crate) changed_dirs: ChangedDirs,
+    pub(crate) change_list: ChangeList,
     pub(crate) intents: Intents,
     pub(crate) aside: Aside,
 }
 
 impl StoreParts {
     pub(crate) fn new(opened: OpenedBrick) -> Self {
-        let OpenedBrick { tree, hidden, index, changed_dirs, intents, aside } = opened;
-        let (tree, changed_dirs, intents) = (Arc::new(tree), Arc::new(changed_dirs), Arc::new(intents));
+        let OpenedBrick { tree, hidden, index, change_list, intents, aside } = opened;
+        let (tree, change_list, intents) = (Arc::new(tree), Arc::new(change_list), Arc::new(intents));
         let room = Room::new(Arc::clone(&tree), Arc::clone(&intents));
         let landfill = Arc::new(Landfill { tree: Arc::clone(&tree), intents: Arc::clone(&intents) });
         let (shared_sync, done) = (SharedSync::default(), Done::default());
         let is_uncommitted = AtomicBool::new(true);
-        Self { tree, index, changed_dirs, intents, landfill, is_uncommitted, room, aside, shared_sync, done, hidden }
+        Self { tree, index, change_list, intents, landfill, is_uncommitted, room, aside, shared_sync, done, hidden }
     }
 
     pub(super) fn reconfigure(&self, options: StoreOptions) {
@@ -109,7 +109,8 @@ impl StoreParts {
 
     fn perform_unless_done(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         let is_of_attributes = matches!(request.effect(), Effect::Attributes | Effect::Xattrs | Effect::Marks);
-        let _changing = request.gfid().filter(|_| is_of_attributes).map(|gfid| self.changes().attributes(gfid));
+        let _changing =
+            request.gfid().filter(|_| is_of_attributes).map(|gfid| self.changes().attributes(ctx, &request, gfid));
         let Some(answer) = self.done.of(ctx, &mut request) else { return self.perform_and_tell(ctx, request) };
         let created = if let Request::Create(create) = &request { Some(create.flags) } else { None };
         let mut is_first = false;
@@ -320,7 +321,7 @@ impl StoreParts {
         Syncing {
             tree: &self.tree,
             index: &self.index,
-            changed_dirs: &self.changed_dirs,
+            change_list: &self.change_list,
             intents: &self.intents,
             shared_sync: &self.shared_sync,
         }

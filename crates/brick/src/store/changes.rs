@@ -1,6 +1,6 @@
 //! The one place where a file's contents change, and where a change of names begins.
 //!
-//! Each change passes the same steps: the reserve of free space, the intent log, the list of changed directories, and
+//! Each change passes the same steps: the reserve of free space, the intent log, the list of changes, and
 //! the [watchers](crate::tree::watchers). The crate's `clippy.toml` keeps the system calls that change contents here.
 
 use std::ops::Range;
@@ -10,9 +10,10 @@ use std::sync::Arc;
 use mortar_sys::file::AllocFlags;
 use mortar_sys::{Loc, Result, file};
 use mortar_types::open_flags::{O_ACCMODE, O_RDWR, O_WRONLY};
-use mortar_types::{Context, Dict, EntryName, Errno, Fd, Gfid, Iatt};
+use mortar_types::{Context, Dict, EntryName, Errno, Fd, Gfid, Iatt, Request};
 use parking_lot::MutexGuard;
 
+use crate::index::change_list;
 use crate::store::upkeep::fsync::Syncing;
 use crate::store::upkeep::space::Room;
 use crate::store::upkeep::spare_room::is_answered;
@@ -64,8 +65,8 @@ impl<'a> Changes<'a> {
     /// until the change has ended.
     pub(crate) fn name(&self, parent: &'a Parent, name: &'a EntryName) -> Result<Watched<'a>> {
         debug_assert!(parent.inode.are_entries_changing(), "a name changes only under the lock of its directory");
-        if self.tree.settings.get().lists_changed_dirs {
-            self.syncing.changed_dirs.note(parent.gfid());
+        if self.tree.settings.get().lists_changes {
+            self.syncing.change_list.note(parent.gfid());
         }
         self.tree.watchers.begin(Change::Name { parent: parent.gfid(), name }, parent.at(name))
     }
@@ -89,7 +90,10 @@ impl<'a> Changes<'a> {
     }
 
     /// The step before an inode's attributes, xattrs or marks change.
-    pub(crate) fn attributes(&self, gfid: Gfid) -> Changing {
+    pub(crate) fn attributes(&self, ctx: &Context, request: &Request, gfid: Gfid) -> Changing {
+        if change_list::lists_attributes(ctx, request) && self.tree.settings.get().lists_changes {
+            self.syncing.change_list.note(gfid);
+        }
         self.tree.inodes.get(gfid).changing()
     }
 

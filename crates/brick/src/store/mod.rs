@@ -36,7 +36,7 @@ use tokio::sync::{Notify, OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
 use upkeep::health::{self, HealthCheck};
 use upkeep::landfill::{self, Janitor};
 
-use crate::index::changed_dirs::Expiry;
+use crate::index::change_list::Expiry;
 use crate::intents::Keeper;
 use crate::tree::open_flags;
 
@@ -57,7 +57,7 @@ pub struct Store {
     /// See [`Self::commit_soon`].
     hurry: Notify,
     _intents: Option<Keeper>,
-    _changed_dirs: Option<Expiry>,
+    _change_list: Option<Expiry>,
     /// Threads that end with the store. They are restarted when their options change.
     background: Mutex<Background>,
 }
@@ -88,14 +88,14 @@ impl Store {
     pub fn open(options: StoreOptions) -> Result<Arc<Self>, OpenError> {
         let name = options.name.clone();
         let brick = Arc::new(StoreParts::open_brick(options)?);
-        let (intents, changed_dirs) = (brick.intents.tend(), brick.changed_dirs.expire());
+        let (intents, change_list) = (brick.intents.tend(), brick.change_list.expire());
         let background = Mutex::new(Background::start(&brick));
         Ok(Arc::new(Self {
             brick,
             name,
             hurry: Notify::new(),
             _intents: intents,
-            _changed_dirs: changed_dirs,
+            _change_list: change_list,
             background,
         }))
     }
@@ -128,7 +128,7 @@ impl Store {
     pub async fn come_to_rest(&self) -> mortar_sys::Result<AtRest> {
         let (held, brick) = (Arc::clone(&self.brick.tree.barrier).write_owned().await, Arc::clone(&self.brick));
         let resting = tokio::task::spawn_blocking(move || {
-            brick.changed_dirs.forget_older_than(Duration::ZERO);
+            brick.change_list.forget_older_than(Duration::ZERO);
             brick.intents.rest().map(|()| AtRest { _held: held })
         });
         resting.await.unwrap_or(Err(Errno::EIO))

@@ -3,7 +3,6 @@
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
-use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_sys::file_system::FileSystem;
 use mortar_sys::xattr::{self, SetMode};
 use mortar_sys::{Loc, Result, at, dirents, file};
@@ -13,7 +12,7 @@ use mortar_types::{Dict, Errno, Gfid, Value};
 use rustix::fs::{Mode, OFlags};
 
 use crate::index::Index;
-use crate::index::changed_dirs::ChangedDirs;
+use crate::index::change_list::{self, ChangeList};
 use crate::intents;
 use crate::intents::{Intents, Unreadable};
 use crate::store::brick::{OpenedBrick, StoreParts};
@@ -26,6 +25,7 @@ use crate::tree::handle_path::{HIDDEN_DIR, HandlePath, ROOT_HANDLE_TEXT, parse_g
 use crate::tree::identities::IdentityTable;
 use crate::tree::inode::InodeTable;
 use crate::tree::options::{OpenError, StoreOptions};
+use crate::tree::resolve::is_dir;
 use crate::tree::watchers::Watchers;
 
 /// The inode cache gets the process's descriptors divided by this number. The rest is for connections and other files.
@@ -40,7 +40,7 @@ impl StoreParts {
         let brick = Self::new(open_parts(Arc::new(root), options)?);
         brick.replay_intents()?;
         health::sign(&brick.tree.root);
-        brick.mark_changed_dirs();
+        brick.mark_listed_changes();
         brick.own_root();
         Ok(brick)
     }
@@ -57,26 +57,25 @@ impl StoreParts {
         })
     }
 
-    /// Gives a dirty mark to the directories that changed just before a crash, so that a heal compares their copies.
-    fn mark_changed_dirs(&self) {
-        let is_replica = self.tree.settings.get().lists_changed_dirs;
-        match self.changed_dirs.drain(|dir| if is_replica { self.mark_names_dirty(dir) } else { Ok(()) }) {
+    /// Gives a dirty mark to the inodes that changed just before a crash, so that a heal compares their copies.
+    fn mark_listed_changes(&self) {
+        let is_replica = self.tree.settings.get().lists_changes;
+        match self.change_list.drain(|gfid| if is_replica { self.mark_dirty(gfid) } else { Ok(()) }) {
             Ok(count) if count > 0 && is_replica => {
-                tracing::info!(count, "the brick did not end in order: its lately changed directories are compared");
+                tracing::info!(count, "the brick did not end in order: its last changes are compared");
             }
             Ok(_) => {}
             Err(errno) => {
-                tracing::warn!(%errno, "cannot mark lately changed directories: run `volume heal VOLUME full`");
+                tracing::warn!(%errno, "cannot mark the last changes: run `volume heal VOLUME full`");
             }
         }
     }
 
-    /// The mark is in the counter for contents, which on a directory stands for all of its names. Clients would take a
-    /// copy with a higher dirty counter for names to know more than the others.
-    fn mark_names_dirty(&self, dir: Gfid) -> Result<()> {
-        let mark = Value::ptr(Changelog::in_slot(Slot::Data, 1).to_bytes().to_vec());
+    fn mark_dirty(&self, gfid: Gfid) -> Result<()> {
+        let is_dir = self.tree.node_with_stat(gfid).is_ok_and(|(_, stat)| is_dir(&stat));
+        let mark = Value::ptr(change_list::dirty_mark(is_dir).to_bytes().to_vec());
         let dict = Some(Dict::new().with(XATTR_AFR_DIRTY, mark));
-        match self.changelogs().xattrop(&Xattrop { gfid: dir, op: XattropOp::AddArray, dict, xdata: None }) {
+        match self.changelogs().xattrop(&Xattrop { gfid, op: XattropOp::AddArray, dict, xdata: None }) {
             Err(failure) if !matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Err(failure.errno),
             _ => Ok(()),
         }
@@ -113,14 +112,14 @@ fn open_parts(root: Arc<OwnedFd>, options: StoreOptions) -> std::result::Result<
     let (pending, dirty) = (options.pending_watchlist.clone(), options.dirty_watchlist.clone());
     let index =
         Index::open_at(hidden.as_fd(), file_system.order, pending, dirty).map_err(failed(&options, "indices"))?;
-    let changed_dirs = ChangedDirs::open_at(hidden.as_fd(), file_system.order);
+    let change_list = ChangeList::open_at(hidden.as_fd(), file_system.order);
     let descriptors = file::raise_open_files_limit().unwrap_or(1024) / DESCRIPTORS_FOR_CACHE_SHARE;
     let inodes_max = options.inode_cache_max.min(usize::try_from(descriptors).unwrap_or(usize::MAX));
     let intents = Intents::open(Arc::clone(&root), file_system.order).map_err(failed(&options, "mortar"))?;
     let aside = Aside::open(root.as_fd()).map_err(failed(&options, "mortar/aside"))?;
     let known = IdentityTable::new(hidden_stat.st_dev, file_system.has_exact_change_times);
     let tree = Tree::new(root, file_system, options, InodeTable::new(inodes_max), known);
-    Ok(OpenedBrick { tree, hidden: (hidden_stat.st_dev, hidden_stat.st_ino), index, changed_dirs, intents, aside })
+    Ok(OpenedBrick { tree, hidden: (hidden_stat.st_dev, hidden_stat.st_ino), index, change_list, intents, aside })
 }
 
 fn check_root(root: BorrowedFd<'_>, options: &StoreOptions) -> std::result::Result<(), OpenError> {

@@ -83,8 +83,8 @@ pub struct StoreOptions {
     pub pending_watchlist: Vec<String>,
     /// Keys whose non-zero xattrop marks the inode in `indices/dirty`.
     pub dirty_watchlist: Vec<String>,
-    /// The brick is a replica: directories that changed just before a crash get a dirty mark at the next start.
-    pub lists_changed_dirs: bool,
+    /// The brick is a replica: inodes whose names or attributes changed just before a crash get a dirty mark at the next start.
+    pub lists_changes: bool,
     /// Told of every change, from the replay at the start on.
     pub watchers: Watchers,
 }
@@ -114,7 +114,7 @@ impl StoreOptions {
             inode_cache_max: 65_536,
             pending_watchlist: vec!["trusted.afr.".to_owned(), "trusted.ec.dirty".to_owned()],
             dirty_watchlist: vec!["trusted.afr.dirty".to_owned()],
-            lists_changed_dirs: false,
+            lists_changes: false,
             watchers: Watchers::default(),
         }
     }

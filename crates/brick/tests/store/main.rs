@@ -2,7 +2,7 @@
 //! trusted.* xattrs (ext4, xfs, btrfs), and skip themselves without.
 
 mod aside;
-mod changed_dirs;
+mod change_list;
 mod crash;
 mod entries;
 mod fixture;

@@ -7,16 +7,18 @@ use mortar_types::fop::{
     StatfsReply, WriteReply,
 };
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
-use mortar_types::{Dict, Errno, Fd, FileType, Gfid, Iatt, Outcome, Reply, Request, Statvfs, Timespec, Value, keys};
+use mortar_types::{
+    Context, Dict, Errno, Fd, FileType, Gfid, Iatt, Outcome, Reply, Request, Statvfs, Timespec, Value, keys,
+};
 use xxhash_rust::xxh64::xxh64;
 
 use super::tree::Node;
 use super::{DiskState, Opened};
 
 impl DiskState {
-    pub(super) fn perform(&mut self, request: Request, time: Timespec, brick: &str) -> Outcome<Reply> {
+    pub(super) fn perform(&mut self, ctx: &Context, request: Request, time: Timespec, brick: &str) -> Outcome<Reply> {
         self.check_parent_layout(&request)?;
-        self.note_changed_dirs(&request);
+        self.list_change(ctx, &request);
         Ok(self.dispatch(request, time, brick)?)
     }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mortar_logic::replicate::changelog::{Changelog, Slot};
-use mortar_types::{Dict, Errno, Gfid, Request, Value, keys};
+use mortar_brick::index::change_list;
+use mortar_types::{Context, Dict, Errno, Gfid, Request, Value, keys};
 
 use super::DiskState;
 
@@ -126,24 +126,25 @@ impl DiskState {
         Ok(reply)
     }
 
-    /// Lists the directories in which the request changes names.
-    pub(super) fn note_changed_dirs(&mut self, request: &Request) {
+    /// Lists the directories in which the request changes names, or the inode whose attributes it changes.
+    pub(super) fn list_change(&mut self, ctx: &Context, request: &Request) {
         let (made, removed) = request.made_and_removed();
-        for (dir, _) in made.into_iter().chain(removed) {
-            if self.tree.dir(dir).is_ok() && !self.tree.changed_dirs.contains(&dir) {
-                Arc::make_mut(&mut self.tree.changed_dirs).insert(dir);
+        let of_attributes = request.gfid().filter(|_| change_list::lists_attributes(ctx, request));
+        for gfid in made.into_iter().chain(removed).map(|(dir, _)| dir).chain(of_attributes) {
+            if self.tree.get(gfid).is_ok() && !self.tree.change_list.contains(&gfid) {
+                Arc::make_mut(&mut self.tree.change_list).insert(gfid);
             }
         }
     }
 
-    pub(super) fn mark_changed_dirs(&mut self) {
-        let mark = Value::ptr(Changelog::in_slot(Slot::Data, 1).to_bytes().to_vec());
-        let mark = Dict::new().with(keys::XATTR_AFR_DIRTY, mark);
-        for dir in Arc::clone(&self.tree.changed_dirs).iter() {
-            // The directory may have been removed.
-            let _marked = self.add_arrays(*dir, &mark, None);
+    pub(super) fn mark_listed_changes(&mut self) {
+        for gfid in Arc::clone(&self.tree.change_list).iter() {
+            let mark = change_list::dirty_mark(self.tree.dir(*gfid).is_ok());
+            let mark = Dict::new().with(keys::XATTR_AFR_DIRTY, Value::ptr(mark.to_bytes().to_vec()));
+            // The inode may have been removed.
+            let _marked = self.add_arrays(*gfid, &mark, None);
         }
-        self.tree.changed_dirs = Arc::default();
+        self.tree.change_list = Arc::default();
     }
 
     /// Adds an inode to the index or removes it, according to its counters.

@@ -171,9 +171,9 @@ impl Disk {
         state.filling = None;
     }
 
-    /// Gives a dirty mark to the directories in which names have changed, as a replica does when it starts after a crash.
-    pub fn mark_changed_dirs(&self) {
-        self.state.lock().mark_changed_dirs();
+    /// Gives a dirty mark to the inodes whose names or attributes have changed, as a replica does when it starts after a crash.
+    pub fn mark_listed_changes(&self) {
+        self.state.lock().mark_listed_changes();
     }
 
     /// The worst that a power cut can do to contents. Names and attributes are on the platter, and files stay open.
@@ -266,7 +266,8 @@ impl Fops for Disk {
         state.check_health(&request)?;
         let time = ctx.time.unwrap_or_else(|| state.now());
         state.client = ctx.client;
-        let mut perform = |request| memory.with_receipt(request, |request| state.perform(request, time, &self.name));
+        let mut perform =
+            |request| memory.with_receipt(request, |request| state.perform(ctx, request, time, &self.name));
         let Some(done) = done else { return perform(request) };
         let created = if let Request::Create(create) = &request { Some(create.flags) } else { None };
         let mut is_repeat = true;

@@ -89,7 +89,7 @@ pub struct Tree {
     /// `indices/entry-changes`.
     pub changes: Arc<BTreeMap<Gfid, BTreeSet<Bytes>>>,
     /// `mortar/changed`. Its entries do not expire here.
-    pub changed_dirs: Arc<BTreeSet<Gfid>>,
+    pub change_list: Arc<BTreeSet<Gfid>>,
 }
 
 impl Tree {
@@ -101,7 +101,7 @@ impl Tree {
             pending: Arc::default(),
             dirty: Arc::default(),
             changes: Arc::default(),
-            changed_dirs: Arc::default(),
+            change_list: Arc::default(),
         }
     }
 

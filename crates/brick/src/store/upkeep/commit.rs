@@ -1,6 +1,6 @@
 //! Brings every change to the disk before its client forgets it, or tells the clients to remember it for longer.
 //!
-//! Clients and the list of changed directories keep an unsynced change for a minute. The kernel's defaults write it sooner, but
+//! Clients and the list of changes keep an unsynced change for a minute. The kernel's defaults write it sooner, but
 //! hosts are tuned (`vm.dirty_expire_centisecs`, `commit=`) and disks fall behind. A power cut would then leave an old copy
 //! without a mark.
 
@@ -29,7 +29,7 @@ impl Store {
     /// Brings the next sync forward, because a client has gone with its memory. A brick without replicas has no copy to
     /// differ from.
     pub(crate) fn commit_soon(&self) {
-        if self.brick.tree.settings.get().lists_changed_dirs {
+        if self.brick.tree.settings.get().lists_changes {
             self.hurry.notify_one();
         }
     }

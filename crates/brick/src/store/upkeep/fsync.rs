@@ -10,7 +10,7 @@ use parking_lot::MutexGuard;
 use rustix::fs::Stat;
 
 use crate::index::Index;
-use crate::index::changed_dirs::ChangedDirs;
+use crate::index::change_list::ChangeList;
 use crate::intents::{CONTENTS_BYTES_MAX, Haste, Intents, Synced};
 use crate::store::upkeep::shared_sync::SharedSync;
 use crate::tree::Tree;
@@ -26,7 +26,7 @@ const SYNCED_EACH_MAX: usize = 16;
 pub(crate) struct Syncing<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) index: &'a Index,
-    pub(crate) changed_dirs: &'a ChangedDirs,
+    pub(crate) change_list: &'a ChangeList,
     pub(crate) intents: &'a Intents,
     pub(crate) shared_sync: &'a SharedSync,
 }
@@ -97,7 +97,7 @@ impl Syncing<'_> {
         if self.tree.file_system.reorders_names {
             self.tree.dir_handles.sync_by(|| self.sync_all())?;
         }
-        self.index.sync().and_then(|()| self.changed_dirs.sync())
+        self.index.sync().and_then(|()| self.change_list.sync())
     }
 
     /// Brings several files to the disk. Many are brought by one sync of the file system, although that may have much

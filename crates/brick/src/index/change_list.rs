@@ -1,12 +1,12 @@
-//! The directories in which names have changed lately, kept on the disk.
+//! The inodes whose names, rights or xattrs have changed lately, kept on the disk.
 //!
-//! A change of names leaves no mark while every copy takes part. If bricks die together with the client, or lose their
-//! power, some copies may have such a change and others not. So `.glusterfs/mortar/changed/` has an entry for each
-//! directory that has changed in the last minute, and a brick that finds entries at its start asks for a comparison of
-//! these directories (ADR 20).
+//! Such a change leaves no mark while every copy takes part. If bricks die together with the client, or lose their
+//! power, some copies may have it and others not. So `.glusterfs/mortar/changed/` has an entry for each directory or file
+//! that has changed in this way in the last minute, and a brick that finds entries at its start asks for a comparison of
+//! these inodes (ADR 20).
 //!
 //! Invariant: the entry is made before the change. A change
-//! that survives a power cut has its entry, by the file system's order or by [`ChangedDirs::sync`].
+//! that survives a power cut has its entry, by the file system's order or by [`ChangeList::sync`].
 
 use std::collections::HashMap;
 use std::os::fd::{AsFd as _, BorrowedFd};
@@ -14,9 +14,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_sys::file_system::Order;
 use mortar_sys::{Result, at, dirents};
-use mortar_types::{COMMITTED_AFTER, Errno, Gfid};
+use mortar_types::fop::{Fsetattr, Setattr, setattr_valid};
+use mortar_types::{COMMITTED_AFTER, Context, Effect, Errno, Gfid, Pid, Request};
 use parking_lot::Mutex;
 
 use super::folder::Folder;
@@ -26,7 +28,24 @@ const NAME: &str = "changed";
 /// How often entries are checked for their age.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-pub(crate) struct ChangedDirs {
+/// Whether a change of attributes or xattrs is listed. Copies may differ in their times, and a heal has its marks.
+pub fn lists_attributes(ctx: &Context, request: &Request) -> bool {
+    let is_compared = match request {
+        Request::Setattr(Setattr { valid, .. }) | Request::Fsetattr(Fsetattr { valid, .. }) => {
+            valid & (setattr_valid::MODE | setattr_valid::UID | setattr_valid::GID) != 0
+        }
+        _ => request.effect() == Effect::Xattrs,
+    };
+    is_compared && ctx.pid != Pid::SELF_HEAL_DAEMON
+}
+
+/// The dirty mark for a listed inode. On a directory, the counter for contents stands for all of its names: clients would
+/// take a copy with a higher counter for names to know more than the others. Any mark has the attributes compared.
+pub fn dirty_mark(is_dir: bool) -> Changelog {
+    Changelog::in_slot(if is_dir { Slot::Data } else { Slot::Metadata }, 1)
+}
+
+pub(crate) struct ChangeList {
     /// `None` if the folder cannot be made, as on a disk that is full or can only be read.
     folder: Option<Folder>,
     /// The time of the last change for each entry that this process has made.
@@ -38,7 +57,7 @@ pub(crate) struct Expiry {
     _stop: mpsc::Sender<()>,
 }
 
-impl ChangedDirs {
+impl ChangeList {
     /// Opens the list below a brick's `.glusterfs`. A brick is served without the list, too.
     pub(crate) fn open_at(hidden: BorrowedFd<'_>, order: Order) -> Self {
         let folder =
@@ -47,22 +66,22 @@ impl ChangedDirs {
                 Err(errno) => Err(errno),
             });
         let folder = folder.inspect_err(|errno| {
-            tracing::warn!(%errno, "cannot list changed directories: after a crash, run `volume heal VOLUME full`");
+            tracing::warn!(%errno, "cannot list changes: after a crash, run `volume heal VOLUME full`");
         });
         Self { folder: folder.ok(), last_change: Mutex::default() }
     }
 
-    /// To be called before names change in `dir`. A failure does not stop the change: removals must work on a full disk.
-    pub(crate) fn note(&self, dir: Gfid) {
+    /// To be called before the change. A failure does not stop the change: removals must work on a full disk.
+    pub(crate) fn note(&self, gfid: Gfid) {
         let Some(folder) = &self.folder else { return };
         let mut last_change = self.last_change.lock();
-        if !last_change.contains_key(&dir)
-            && let Err(errno) = folder.link(&gfid_text(dir))
+        if !last_change.contains_key(&gfid)
+            && let Err(errno) = folder.link(&gfid_text(gfid))
         {
-            tracing::debug!(%dir, %errno, "a changed directory is not listed");
+            tracing::debug!(%gfid, %errno, "a change is not listed");
             return;
         }
-        last_change.insert(dir, Instant::now());
+        last_change.insert(gfid, Instant::now());
     }
 
     /// To be called before a sync of a file or directory.
@@ -70,35 +89,35 @@ impl ChangedDirs {
         self.folder.as_ref().map_or(Ok(()), Folder::sync)
     }
 
-    /// Hands each listed directory to `take`, and removes its entry if that succeeds. Returns how many were taken. To be
+    /// Hands each listed inode to `take`, and removes its entry if that succeeds. Returns how many were taken. To be
     /// called before the brick is served.
     pub(crate) fn drain(&self, take: impl Fn(Gfid) -> Result<()>) -> Result<usize> {
         let Some(folder) = &self.folder else { return Ok(0) };
-        let dirs: Vec<Gfid> = dirents::names(folder.fd())?.iter().filter_map(|name| parse_gfid(name)).collect();
-        for dir in &dirs {
-            take(*dir)?;
-            self.last_change.lock().remove(dir);
-            folder.unlink(&gfid_text(*dir))?;
+        let inodes: Vec<Gfid> = dirents::names(folder.fd())?.iter().filter_map(|name| parse_gfid(name)).collect();
+        for gfid in &inodes {
+            take(*gfid)?;
+            self.last_change.lock().remove(gfid);
+            folder.unlink(&gfid_text(*gfid))?;
         }
-        Ok(dirs.len())
+        Ok(inodes.len())
     }
 
-    /// Removes the entries of directories that have not changed for `age`.
+    /// Removes the entries of inodes that have not changed for `age`.
     pub(crate) fn forget_older_than(&self, age: Duration) {
         let Some(folder) = &self.folder else { return };
         let is_old = |last: &Instant| last.elapsed() >= age;
         let old: Vec<Gfid> =
-            self.last_change.lock().iter().filter(|(_, last)| is_old(last)).map(|(dir, _)| *dir).collect();
-        for dir in old {
+            self.last_change.lock().iter().filter(|(_, last)| is_old(last)).map(|(gfid, _)| *gfid).collect();
+        for gfid in old {
             // The lock covers the removal, so that a new change finds the entry and the table in agreement.
             let mut last_change = self.last_change.lock();
-            if last_change.get(&dir).is_some_and(is_old) && folder.unlink(&gfid_text(dir)).is_ok() {
-                last_change.remove(&dir);
+            if last_change.get(&gfid).is_some_and(is_old) && folder.unlink(&gfid_text(gfid)).is_ok() {
+                last_change.remove(&gfid);
             }
         }
     }
 
-    /// Starts the thread that removes an entry once every copy has committed the directory's last change.
+    /// Starts the thread that removes an entry once every copy has committed the inode's last change.
     pub(crate) fn expire(self: &Arc<Self>) -> Option<Expiry> {
         let (list, (stop, stopped)) = (Arc::downgrade(self), mpsc::channel());
         let started = std::thread::Builder::new().name(NAME.to_owned()).spawn(move || {
@@ -108,7 +127,7 @@ impl ChangedDirs {
             }
         });
         if let Err(error) = started {
-            tracing::warn!(%error, "the list of changed directories grows until the brick ends");
+            tracing::warn!(%error, "the list of changes grows until the brick ends");
             return None;
         }
         Some(Expiry { _stop: stop })
@@ -132,7 +151,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("the temporary directory is writable");
         std::fs::create_dir(dir.path().join("mortar")).expect("it is new");
         let hidden = std::fs::File::open(dir.path()).expect("it opens");
-        let list = ChangedDirs::open_at(hidden.as_fd(), Order::Kept);
+        let list = ChangeList::open_at(hidden.as_fd(), Order::Kept);
         let (quiet, busy, age) = (Gfid([1; 16]), Gfid([2; 16]), Duration::from_secs(2));
         for dir in [quiet, busy] {
             list.note(dir);

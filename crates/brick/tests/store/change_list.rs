@@ -1,4 +1,4 @@
-//! A brick that has not ended in order asks for a comparison of the directories that it changed lately.
+//! A brick that has not ended in order asks for a comparison of what it changed lately.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use mortar_types::Gfid;
 use crate::support::{Brick, options, xattrs_on_disk};
 
 fn reopened_as_replica(brick: Brick) -> Brick {
-    brick.reopened_as(|root| StoreOptions { lists_changed_dirs: true, ..options(root) })
+    brick.reopened_as(|root| StoreOptions { lists_changes: true, ..options(root) })
 }
 
 /// The directories among `names` that have a dirty mark for all of their names.
@@ -40,6 +40,18 @@ fn directories_that_changed_before_a_crash_are_marked_and_indexed() {
     let brick = reopened_as_replica(reopened_as_replica(brick));
     assert_eq!(dirty(brick.root(), &names), ["made", "from", "to", "emptied"]);
     assert!(brick.root().join(format!(".glusterfs/indices/dirty/{made}")).exists());
+}
+
+#[test]
+fn a_file_whose_xattrs_changed_before_a_crash_is_marked_for_its_attributes() {
+    let Some(brick) = Brick::new() else { return };
+    let changed = brick.create(Gfid::ROOT, "changed", b"").expect("it is new");
+    brick.create(Gfid::ROOT, "quiet", b"").expect("it is new");
+    let brick = reopened_as_replica(brick);
+    brick.setxattr(changed, "user.a", b"b").expect("it is there");
+    let brick = reopened_as_replica(brick);
+    let marks = ["changed", "quiet"].map(|name| xattrs_on_disk(&brick.root().join(name)).remove("trusted.afr.dirty"));
+    assert_eq!(marks, [Some(vec![0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0]), None]);
 }
 
 #[test]
