@@ -94,7 +94,7 @@ impl Distribute {
     }
 
     /// Takes over from the layer that this one replaces: its unsynced names, the removals that it has not completed,
-    /// and which subvolumes are new. Nothing is put on those for [`OTHERS_FOLLOW_WITHIN`].
+    /// where its removed open files are, and which subvolumes are new. Nothing is put on those for [`OTHERS_FOLLOW_WITHIN`].
     pub fn inherit(&self, before: &Self) {
         let old = before.members.set();
         for (id, subvol) in self.members.set().iter() {
@@ -102,6 +102,12 @@ impl Distribute {
             let until = if id.0 < old.len() { old.get(id).new_until.get().copied() } else { added() };
             if let Some(until) = until {
                 subvol.new_until.get_or_init(|| until);
+            }
+        }
+        let set = self.members.set();
+        for (gfid, home) in before.dispatch.files.fds.nameless() {
+            if let Some(home) = set.by_name(&home.name) {
+                self.memories.inodes.insert(gfid, state::memory::Location::File(Arc::clone(set.get(home))));
             }
         }
         self.dispatch.paths.inherit(&before.dispatch.paths);

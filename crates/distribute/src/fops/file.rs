@@ -145,7 +145,10 @@ impl Files {
                     at = target;
                     last = outcome.err().unwrap_or(last);
                 }
-                _ => return self.finish(ctx, gfid, &at, &request, outcome),
+                _ => {
+                    open.inspect(|open| open.note_home(&at));
+                    return self.finish(ctx, gfid, &at, &request, outcome);
+                }
             }
         }
         Err(last)

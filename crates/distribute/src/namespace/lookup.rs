@@ -397,10 +397,8 @@ impl Lookups {
         };
         let (set, xdata) = (self.members.set(), Some(Dict::new().with(keys::UNLINKED_LOOKUP, Value::Int(1))));
         let replies = look_everywhere(&internal(ctx), &set, &Lookup { xdata, ..nameless(gfid) }, None).await;
-        let is_data =
-            |reply: &LookupReply| reply.stat.is_regular() && reply.xdata.as_ref().and_then(linkto::named).is_none();
-        let found = replies.iter().find(|(_, reply)| matches!(reply, Some(Ok(reply)) if is_data(reply)));
-        found.map(|(at, _)| Location::File(Arc::clone(set.get(at)))).ok_or(failure)
+        let NameKind::File { at } = everywhere(&answers(&set, &replies), None).found else { return Err(failure) };
+        if take(replies, at)?.stat.is_regular() { Ok(Location::File(Arc::clone(set.get(at)))) } else { Err(failure) }
     }
 
     /// Where an inode is, from the cache or by a lookup. Unlike [`Self::whereabouts`], does not search for removed

@@ -22,6 +22,7 @@ pub(crate) struct OpenFd {
     is_dir: bool,
     flags: u32,
     opener: Context,
+    /// A file's [home](Self::home) is the last one.
     at: Mutex<Vec<(Arc<Subvol>, Fd)>>,
     pub(crate) listing: Mutex<Listing>,
     /// The file has no name any more, on any subvolume.
@@ -49,7 +50,7 @@ impl OpenFd {
             self.close(Arc::clone(subvol), reply.fd);
             return Ok(*first);
         }
-        at.push((Arc::clone(subvol), reply.fd));
+        at.insert(0, (Arc::clone(subvol), reply.fd));
         Ok(reply.fd)
     }
 
@@ -66,7 +67,13 @@ impl OpenFd {
         self.at.lock().iter().find(|(known, _)| Arc::ptr_eq(known, subvol)).map(|(_, fd)| *fd)
     }
 
-    /// The subvolume on which the file was opened last.
+    /// Notes that `subvol` has answered for the file.
+    pub(crate) fn note_home(&self, subvol: &Arc<Subvol>) {
+        self.at.lock().sort_by_key(|(known, _)| Arc::ptr_eq(known, subvol));
+    }
+
+    /// The subvolume that has last answered for the file. The file is also open at the target of a move, where it may be
+    /// incomplete. Once it is removed, no lookup tells the two apart.
     pub(crate) fn home(&self) -> Option<Arc<Subvol>> {
         self.at.lock().last().map(|(subvol, _)| Arc::clone(subvol))
     }
@@ -186,6 +193,13 @@ impl Fds {
         let open = Arc::new(self.open_file(opened, Listing::of_only_subvolume()));
         table.insert(fd, Arc::clone(&open));
         Ok(Some(open))
+    }
+
+    /// The open files that have no name any more, each with its home.
+    pub(crate) fn nameless(&self) -> Vec<(Gfid, Arc<Subvol>)> {
+        let table = self.table.lock();
+        let nameless = table.values().filter(|open| open.is_nameless.load(Ordering::Relaxed));
+        nameless.filter_map(|open| Some((open.gfid, open.home()?))).collect()
     }
 
     /// Closes a file or directory, without waiting for the bricks, as GlusterFS does. Returns whether the fd was in the

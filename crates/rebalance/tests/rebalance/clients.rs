@@ -9,8 +9,8 @@ use mortar_distribute::{Distribute, Options};
 use mortar_logic::distribute::linkto;
 use mortar_rebalance::{File, Moved};
 use mortar_types::fop::{
-    CopyFileRange, Discard, Fgetxattr, Fstat, Getxattr, Mknod, Open, Read, Removexattr, Seek, SeekWhat, Setattr,
-    Setxattr, Stat, Truncate, Write, setattr_valid,
+    CopyFileRange, Discard, Fgetxattr, Fstat, Getxattr, Lookup, Mknod, Open, Read, Removexattr, Seek, SeekWhat,
+    Setattr, Setxattr, Stat, Truncate, Unlink, Write, setattr_valid,
 };
 use mortar_types::open_flags::{O_RDWR, O_TRUNC, O_WRONLY};
 use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Iatt, Request, SubvolId, Value, keys};
@@ -406,5 +406,31 @@ async fn the_brick_keeps_the_marks_of_a_move() {
         assert_eq!(volume.files(SOURCE, &name)[0].mode, wanted | linkto::COPYING_MARKS);
         stack.migrate(&file).await.unwrap();
         assert_eq!(volume.assert_moved(&name).mode, wanted);
+    }
+}
+
+#[tokio::test]
+async fn an_open_file_that_is_removed_in_a_broken_move_stays_whole() {
+    let volume = Volume::plain();
+    for fops in 0.. {
+        let name = format!("file-{fops}");
+        let (file, mover) = (program(&volume, &name, 0o750).await, volume.stack());
+        let (client, ctx, gfid) = (Client::open(&volume, &file).await, &user(1003), file.gfid);
+        mover.connections[SOURCE.0][0].cut_after(fops);
+        if matches!(mover.migrate(&file).await, Ok(Moved::Moved(_))) {
+            break;
+        }
+        drop(mover);
+        assert_eq!(make(&client, (0, |gfid, fd| Write::new(gfid, fd, 0, "C").into())).await, Ok(()));
+        for at in [SOURCE, TARGET] {
+            let unlink = Unlink { parent: file.parent, name: file.name.clone(), flags: 0, xdata: None };
+            drop(client.stack.fops(at).fop(ctx, unlink).await);
+        }
+        assert_eq!(Client::open(&volume, &file).await.look().await.contents, "Contents", "cut after {fops} fops");
+        assert_eq!(make(&client, (0, |gfid, fd| Write::new(gfid, fd, 8, "!").into())).await, Ok(()));
+        // A lookup that fails makes the client forget where the file was.
+        let lookup = Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
+        client.top.fop(ctx, lookup).await.unwrap_err();
+        assert_eq!(client.look().await.contents, "Contents!", "cut after {fops} fops");
     }
 }
