@@ -1,5 +1,6 @@
 //! Heal of one inode: whatever of metadata, content and names its marks ask for.
 
+use mortar_logic::distribute::linkto;
 use mortar_logic::heal::Resolve;
 use mortar_logic::heal::metadata::Attributes;
 use mortar_logic::replicate::changelog::Slot;
@@ -167,6 +168,10 @@ impl Need {
         let Some(kind) = looks.first().and_then(|look| look.stat.file_type()) else {
             return Err(Error::fop(mortar_types::SubvolId(0), mortar_types::FopKind::Lookup, Errno::EIO));
         };
+        let link_files = linkto::displaced(there, |child| looks.get(child)?.stat.file_type());
+        if !link_files.is_empty() {
+            return Err(Error::MissingOn(link_files));
+        }
         if there.iter().filter_map(|child| looks.get(child)).any(|look| look.stat.file_type() != Some(kind)) {
             return Err(Error::SplitBrain(SplitBrain::Type));
         }

@@ -1,6 +1,7 @@
 //! Bringing a name to a stale child: by linking or moving the inode if the child has it, by making it otherwise.
 
 use bytes::Bytes;
+use mortar_logic::distribute::linkto;
 use mortar_logic::heal::undo::Correction;
 use mortar_logic::replicate::changelog::{Slot, TENTATIVE};
 use mortar_types::fop::{Link, Lookup, Mkdir, Mknod, Readlink, Rename, Symlink};
@@ -70,10 +71,16 @@ impl Maker<'_> {
             return Err(Error::fop(self.from, FopKind::Lookup, Errno::EIO));
         };
         let beside = self.beside.inode(sink, gfid);
-        let theirs = match beside {
+        let mut theirs = match beside {
             Some(inode) => Some(inode.stat),
             None => self.session.exists(sink, gfid).await?,
         };
+        if !matches!(kind, FileType::Regular | FileType::Directory)
+            && theirs.take_if(|it| linkto::may_be_link(it)).is_some()
+        {
+            // The brick gives the link file's gfid to the new inode. Its other names go with the heals of their directories.
+            unpark(self.session, gfid, sink).await?;
+        }
         match theirs {
             Some(theirs) if theirs.file_type() != Some(kind) => Err(Error::SplitBrain(crate::error::SplitBrain::Type)),
             Some(theirs) => {

@@ -37,6 +37,8 @@ pub(super) async fn delete(
     sources: ChildSet,
 ) -> Result<(), Error> {
     let model = if victim.gfid.is_null() { None } else { lives_on(session, victim.gfid, sources).await? };
+    // A link file shares its gfid with the symlink, fifo or device that it stands for, and nothing else.
+    let model = model.filter(|model| model.file_type() == Some(victim.kind));
     let Some(model) = model else { return remove(session, dir, name, victim, sink).await };
     let Some(theirs) = session.exists(sink, victim.gfid).await? else {
         return remove(session, dir, name, victim, sink).await;

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use mortar_heal::Healable as _;
 use mortar_heal::sweep::{Progress, full_sweep, index_sweep};
 use mortar_set::SetLayer as _;
-use mortar_types::fop::Link;
-use mortar_types::{Abilities, ChildSet, Context, Errno, Fops, Outcome, Pid, Reply, Request, SubvolId};
+use mortar_types::fop::{Link, Mknod, Readlink, Symlink};
+use mortar_types::{
+    Abilities, ChildSet, Context, Dict, Errno, Fops, Gfid, Outcome, Pid, Reply, Request, SubvolId, Value, keys,
+};
 
 use crate::bricks::Cluster;
 use crate::files::Files;
@@ -289,4 +291,40 @@ async fn a_taken_name_is_refused_as_such_although_a_copy_lacks_the_file() {
     cluster.client.replicate.quiesce().await;
     cluster.up(2);
     assert_eq!(files.link("own/file", "locks/lock").await, Err(Errno::EEXIST));
+}
+
+/// A symlink moves to the replica set that has its link file, or away from it, while a copy is down.
+#[tokio::test]
+async fn a_symlink_and_its_link_file_replace_each_other() {
+    if !crate::can_run() {
+        return;
+    }
+    for (stale, arrives) in [(0, true), (2, true), (0, false)] {
+        let cluster = Cluster::new(3);
+        let (top, ctx, gfid) = (&cluster.client.top, &Context::internal(Pid::REBALANCE), Gfid::random());
+        let make = async |is_symlink| {
+            let (parent, name, umask) = (Gfid::ROOT, "s".into(), 0);
+            let xdata = Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)).with(keys::INTERNAL_FOP, Value::str("yes"));
+            let request: Request = if is_symlink {
+                Symlink { parent, name, umask, target: "target".into(), xdata: Some(xdata) }.into()
+            } else {
+                let xdata = Some(xdata.with(keys::XATTR_DHT_LINKTO, Value::str("v-replicate-1")));
+                Mknod { parent, dev: 0, mode: 0o101_000, umask, name, xdata }.into()
+            };
+            top.call(ctx, request).await.unwrap();
+            cluster.client.replicate.quiesce().await;
+        };
+        make(!arrives).await;
+        cluster.down(stale);
+        Files(top).unlink("s").await.unwrap();
+        make(arrives).await;
+        cluster.up(stale);
+        if arrives {
+            let read = cluster.another_client().top.fop(ctx, Readlink { gfid, size: 99, xdata: None }).await;
+            assert_eq!(read.unwrap().target, "target");
+        }
+        heal(&cluster).await;
+        assert_healed(&cluster);
+        assert_eq!(cluster.bricks[stale].root.join("s").is_symlink(), arrives);
+    }
 }

@@ -78,6 +78,17 @@ pub fn most_advanced(replicas: ChildSet, mode: impl Fn(SubvolId) -> Option<u32>)
     if files.is_empty() { replicas } else { files }
 }
 
+/// The replicas of one gfid that are a link file, while another is the symlink, fifo or device that it stood for. They are
+/// two inodes: a move replaces one by the other.
+pub fn displaced(replicas: ChildSet, kind: impl Fn(SubvolId) -> Option<FileType>) -> ChildSet {
+    let is_special = |id| kind(id).is_some_and(|kind| !matches!(kind, FileType::Regular | FileType::Directory));
+    if replicas.iter().any(is_special) {
+        replicas.filter(|id| kind(id) == Some(FileType::Regular))
+    } else {
+        ChildSet::NONE
+    }
+}
+
 /// Where a link file points, from a lookup's answer: the name of a subvolume. `None` when it is not one.
 pub fn target<'d>(stat: &Iatt, xdata: Option<&'d Dict>) -> Option<&'d str> {
     if !may_be_link(stat) {

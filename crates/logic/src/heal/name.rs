@@ -3,6 +3,7 @@
 
 use mortar_types::{ChildSet, Errno, FileType, Gfid, SubvolId, SubvolMap};
 
+use crate::distribute::linkto;
 use crate::heal::Resolve;
 use crate::heal::data::Copy;
 use crate::heal::entry::EntryDecision;
@@ -144,11 +145,18 @@ fn merge(children: ChildSet, seen: &SubvolMap<NameOnChild>) -> Result<NamePlan, 
     require_answers(children, seen)?;
     let has_gfid = |child: SubvolId| matches!(seen[child], NameOnChild::Present { gfid, .. } if !gfid.is_null());
     let present = children.filter(|child| matches!(seen[child], NameOnChild::Present { .. }));
-    let Some(model) = present.filter(has_gfid).first() else {
+    let Some(first) = present.filter(has_gfid).first() else {
         return if present.is_empty() { Ok(NamePlan::default()) } else { Err(Conflict::NoGfid) };
     };
+    let NameOnChild::Present { gfid, .. } = seen[first] else { return Ok(NamePlan::default()) };
+    let link_files = linkto::displaced(present, |child| match seen[child] {
+        NameOnChild::Present { gfid: theirs, kind } if theirs == gfid => Some(kind),
+        _ => None,
+    });
+    let present = present.minus(link_files);
+    let model = present.filter(has_gfid).first().unwrap_or(first);
     let NameOnChild::Present { gfid, kind } = seen[model] else { return Ok(NamePlan::default()) };
-    let mut plan = NamePlan { create: children.minus(present), ..NamePlan::default() };
+    let mut plan = NamePlan { delete: link_files, create: children.minus(present), ..NamePlan::default() };
     for child in present.iter() {
         let NameOnChild::Present { gfid: theirs, kind: their_kind } = seen[child] else { continue };
         if their_kind != kind {
@@ -273,6 +281,15 @@ mod tests {
         assert_eq!(merge(only(0)), Ok(plan));
         assert!(merge(ChildSet::NONE).is_err());
         assert!(merge(only(0).or(only(1))).is_err(), "they disagree");
+    }
+
+    #[test]
+    fn in_a_merge_a_symlink_replaces_its_own_link_file_and_no_other_file() {
+        let symlink = NameOnChild::Present { gfid: A, kind: FileType::Symlink };
+        let check = |other| merge(ChildSet::all(2), &vec![other, symlink].into());
+        let plan = NamePlan { delete: only(0), create: only(0), from: Some(SubvolId(1)), ..NamePlan::default() };
+        assert_eq!(check(file(A)), Ok(plan));
+        assert!(check(file(B)).is_err());
     }
 
     #[test]

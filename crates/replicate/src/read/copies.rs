@@ -11,7 +11,7 @@ use mortar_types::fop::{Fstat, Lookup, LookupReply};
 use mortar_types::{ChildSet, Context, Dict, Errno, FileType, Gfid, Iatt, Outcome, Reply, SubvolId, Value, keys};
 use tokio::time::Instant;
 
-use super::lookup::{LookupReplies, failure_with, identity, report, typed};
+use super::lookup::{LookupReplies, failure_with, identity, report, typed, without_displaced};
 use super::pending::IndexStatus;
 use crate::changelogs::Changelogs;
 use crate::healer::Healer;
@@ -132,7 +132,7 @@ impl Copies {
             Lookup { gfid, parent: Gfid::NULL, flags: 0, name: bytes::Bytes::new(), xdata: Some(xdata.clone()) };
         let asked = Instant::now();
         let replies = self.children.broadcast(ctx, up, &lookup.into()).await;
-        let mut replies: LookupReplies = typed(replies);
+        let mut replies = without_displaced(typed(replies));
         self.changelogs.fences.fence_silent(&replies).await?;
         self.pending.learn(generation, asked, up, &replies);
         if let Some(open) = fd

@@ -462,12 +462,22 @@ impl Lookups {
             let request = if bearers[id] { request } else { &plain };
             self.children.get(id).call(ctx, request.clone().into())
         };
-        typed(self.children.each(up, ask).await)
+        let replies = typed(self.children.each(up, ask).await);
+        if request.name.is_empty() { without_displaced(replies) } else { replies }
     }
 }
 
 pub(crate) fn is_hidden(parent: Gfid, name: &[u8]) -> bool {
     parent.is_root() && name.starts_with(keys::PARKING_PREFIX.as_bytes())
+}
+
+/// Takes a copy that has only the link file of a symlink, fifo or device for one that lacks the inode.
+pub(crate) fn without_displaced(mut replies: LookupReplies) -> LookupReplies {
+    let kind = |id: SubvolId| replies[id].as_ref()?.as_ref().ok()?.stat.file_type();
+    for id in linkto::displaced(ChildSet::all(replies.len()), kind).iter() {
+        replies[id] = Some(Err(Errno::ESTALE.into()));
+    }
+    replies
 }
 
 pub(crate) fn typed(replies: all_children::Replies) -> LookupReplies {
