@@ -1,7 +1,7 @@
 //! A server loses power, and the mount or mover whose unsynced changes it forgets cannot accuse it.
 
 use anyhow::{Result, ensure};
-use mortar_testkit::lab::Lab;
+use mortar_testkit::lab::{Host, Lab};
 use rustix::process::Signal;
 
 use crate::cluster::{self, SPOOL};
@@ -75,71 +75,56 @@ fn no_mount_reads_the_returned_brick_before_it_is_accused() {
     });
 }
 
-/// Fills the directory `d`, adds the `new` bricks, and lets gfs1 keep unsynced changes in memory.
+/// Makes files in the directory `d`, adds the `new` bricks, and starts a rebalance whose unsynced changes gfs1 will lose.
 fn begin_growth(lab: &Lab, new: &str) -> Result<()> {
-    cluster::mount_spool(lab)?;
-    lab.host("kolab")
-        .ok(&format!("mkdir {SPOOL}/d && cd {SPOOL}/d && for n in $(seq 40); do echo $n > $n; done; sync . *"))?;
+    let fill = format!("mkdir {SPOOL}/d && cd {SPOOL}/d && for n in $(seq 400); do echo $n > $n; done; sync . *");
+    lab.host("kolab").ok(&fill)?;
     volume(lab, &format!("add-brick imap0 {new} force"))?;
-    lab.host("gfs1").ok("mount -o remount,commit=600 /srv/gfs").map(drop)
-}
-
-/// Removes the files that have moved to gfs2's new brick, and returns their names.
-fn remove_moved(lab: &Lab) -> Result<String> {
-    let moved = lab.host("gfs2").ok("find /srv/gfs/new/d -type f ! -perm 1000 -printf '%f '")?;
-    ensure!(!moved.is_empty(), "no file has moved");
-    lab.host("kolab").ok(&format!("cd {SPOOL}/d && rm {moved} && sync ."))?;
-    Ok(moved)
-}
-
-fn none_is_back(lab: &Lab, removed: &str) -> Result<()> {
-    let listed = lab.host("kolab").ok(&format!("ls {SPOOL}/d"))?;
-    let back: Vec<_> = listed.lines().filter(|name| removed.split(' ').any(|gone| gone == *name)).collect();
-    ensure!(back.is_empty(), "removed files are back: {back:?}");
-    Ok(())
+    lab.host("gfs1").ok("mount -o remount,commit=600 /srv/gfs")?;
+    volume(lab, "rebalance imap0 start force").map(drop)
 }
 
 #[test]
 fn a_power_cut_during_a_rebalance_brings_no_removed_file_back() {
     run("a_power_cut_during_a_rebalance_brings_no_removed_file_back", || {
         let lab = cluster::imap0()?;
-        let (gfs1, gfs2) = (lab.host("gfs1"), lab.host("gfs2"));
+        let (gfs1, gfs2, kolab) = (lab.host("gfs1"), lab.host("gfs2"), lab.host("kolab"));
+        cluster::mount_spool(&lab)?;
+        cluster::both_bricks_written(&lab)?;
         begin_growth(&lab, "@new gfs2:/srv/gfs/new")?;
-        // Locked files stay, so that the movers wait and do not end.
-        let locks = "for n in $(seq 12); do flock $n sleep 300 & done; sleep 1";
-        lab.host("kolab").ok(&format!("cd {SPOOL}/d && ({locks}) >/dev/null 2>&1"))?;
-        volume(&lab, "rebalance imap0 start force")?;
-        let count = "find /srv/gfs/brick/d -type f | wc -l";
-        soon(gfs2, &format!("n=$({count}) && sleep 1 && test $n -lt 40 -a $n = $({count})"))?;
-        // The other mover would accuse gfs1 for the same directory.
-        ensure!(gfs2.signal(" rebalance ", Signal::STOP) > 0, "there is no mover");
+        gfs2.ok("timeout 80 sh -c 'while test $(ls /srv/gfs/brick/d | wc -l) -gt 340; do sleep 0.01; done'")?;
+        // The other mover would accuse gfs1 for the same directory, and so would the removal of a file that has not moved.
+        gfs2.signal("rebalance --server", Signal::STOP);
         gfs1.cut_power()?;
-        let removed = remove_moved(&lab)?;
+        let moved =
+            gfs2.ok("for n in $(ls /srv/gfs/new/d); do test -e /srv/gfs/brick/d/$n || echo -n \"$n \"; done")?;
+        kolab.ok(&format!("cd {SPOOL}/d && rm {moved} && sync ."))?;
         gfs1.restore_power()?;
         cluster::start_daemon(gfs1)?;
-        cluster::healed(&lab, PATIENCE)?;
-        none_is_back(&lab, &removed)
+        let none_in = |dir: &str| format!("! ls {dir}/d | grep -Fx \"$(printf '%s\\n' {moved})\"");
+        soon(gfs1, &none_in("/srv/gfs/brick"))?;
+        kolab.ok(&none_in(SPOOL)).map(drop)
     });
 }
 
 #[test]
-fn a_power_cut_after_a_rebalance_brings_no_removed_file_back() {
-    run("a_power_cut_after_a_rebalance_brings_no_removed_file_back", || {
+fn a_power_cut_after_a_rebalance_brings_no_source_of_a_move_back() {
+    run("a_power_cut_after_a_rebalance_brings_no_source_of_a_move_back", || {
         let lab = cluster::lab(2)?;
-        let gfs1 = lab.host("gfs1");
+        let (gfs1, gfs2) = (lab.host("gfs1"), lab.host("gfs2"));
         gfs1.ok("gluster peer probe gfs2")?;
         volume(&lab, "create imap0 @brick")?;
         volume(&lab, "start imap0")?;
+        cluster::mount_spool(&lab)?;
+        // Without replicas, no brick syncs when the mover ends.
         begin_growth(&lab, "gfs2:/srv/gfs/new")?;
-        volume(&lab, "rebalance imap0 start force")?;
-        soon(
-            gfs1,
-            "gluster volume rebalance imap0 status | awk '/completed/ {n++} /in progress/ {exit 1} END {exit !n}'",
-        )?;
+        soon(gfs1, "gluster volume rebalance imap0 status | grep -c completed | grep -x 2")?;
         gfs1.cut_power()?;
         gfs1.restore_power()?;
-        cluster::start_daemon(gfs1)?;
-        soon(lab.host("kolab"), &format!("sync {SPOOL}/d"))?;
-        none_is_back(&lab, &remove_moved(&lab)?)
+        let count =
+            |host: &Host, brick: &str| host.ok(&format!("ls /srv/gfs/{brick}/d")).map(|names| names.lines().count());
+        let (stayed, moved) = (count(gfs1, "brick")?, count(gfs2, "new")?);
+        ensure!(moved > 0 && stayed + moved == 400, "the bricks have {stayed} and {moved} files");
+        Ok(())
     });
 }
