@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
-use mortar_sim::pair;
+use mortar_sim::pair::{self, Event};
 use mortar_sim::plant::Plant;
 use mortar_sim::rules::Rule;
 use mortar_sim::run::run;
@@ -31,6 +31,8 @@ struct Arguments {
     marks: bool,
     pairs: bool,
     new_disk: bool,
+    /// Seeds whose pair lacks this event are skipped.
+    event: Option<Event>,
 }
 
 impl Arguments {
@@ -38,6 +40,10 @@ impl Arguments {
         let draw = if self.new_disk { pair::draw_with_new_disk } else { pair::draw };
         let setup = if self.pairs { draw(seed) } else { self.setup };
         Setup { seed, with_text: self.setup.with_text, ..setup }
+    }
+
+    fn wants(&self, seed: u64) -> bool {
+        self.event.is_none_or(|event| self.setup_of(seed).faults.pair.is_some_and(|pair| pair.contains(&event)))
     }
 }
 
@@ -57,6 +63,9 @@ fn main() -> Result<ExitCode> {
                     if seed >= arguments.to {
                         return;
                     }
+                    if !arguments.wants(seed) {
+                        continue;
+                    }
                     let survey = arguments.marks.then(cov_mark::survey).inspect(|_| eprintln!("marks of seed {seed}"));
                     let report = run(&arguments.setup_of(seed));
                     drop(survey);
@@ -74,7 +83,7 @@ fn main() -> Result<ExitCode> {
             });
         }
     });
-    let seeds = arguments.to - arguments.from;
+    let seeds = (arguments.from..arguments.to).filter(|seed| arguments.wants(*seed)).count();
     let seconds = began.elapsed().as_secs_f64();
     let failed = failures.lock().len();
     println!(
@@ -156,10 +165,11 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
         marks: false,
         pairs: false,
         new_disk: false,
+        event: None,
     };
     let mut choice = None;
     while let Some(word) = words.next() {
-        if !["--pairs", "--new-disk", "--seeds", "--jobs", "--marks", "--trace"].contains(&word.as_str()) {
+        if !["--pairs", "--new-disk", "--event", "--seeds", "--jobs", "--marks", "--trace"].contains(&word.as_str()) {
             choice = Some(word.clone());
         }
         let mut value = || words.next().with_context(|| format!("{word} needs a value"));
@@ -200,6 +210,12 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             "--trace" => arguments.setup.with_text = true,
             "--pairs" => arguments.pairs = true,
             "--new-disk" => (arguments.pairs, arguments.new_disk) = (true, true),
+            "--event" => {
+                let value = value()?;
+                let event = Event::ALL.into_iter().find(|event| format!("{event:?}") == value);
+                let event = event.with_context(|| format!("no event {value}; there are {:?}", Event::ALL))?;
+                (arguments.pairs, arguments.event) = (true, Some(event));
+            }
             "--marks" => arguments.marks = true,
             "--shrink" => arguments.shrink = true,
             _ => bail!("unknown argument {word}"),
