@@ -14,7 +14,7 @@ use mortar_types::{
     ClientId, Context, DiskSession, Errno, Fops, Outcome, PROMISED_FOR, Pid, Reply, Request, Upcall, UpcallSink, keys,
 };
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::faults::LostReplies;
 use crate::lead::Lead;
@@ -37,6 +37,8 @@ pub struct Brick {
     pub disk: Arc<Disk>,
     /// Whether the brick's server is paused.
     pub(crate) standstill: Standstill,
+    /// Notified when the mover on the brick's server dies, as it does with the power.
+    pub(crate) mover_dies: Notify,
     lists_changes: bool,
     process: Mutex<Option<Process>>,
     next_client: AtomicU64,
@@ -101,6 +103,7 @@ impl Brick {
             id,
             disk,
             standstill: Standstill::default(),
+            mover_dies: Notify::new(),
             lists_changes,
             process,
             next_client,
@@ -192,6 +195,9 @@ impl Brick {
     pub fn kill(&self, power_cut: bool) {
         let Some(process) = self.process.lock().take() else { return };
         self.disk.stop(power_cut);
+        if power_cut {
+            self.mover_dies.notify_waiters();
+        }
         process.end().into_iter().for_each(|(client, session)| (session.closed)(client));
     }
 
@@ -201,6 +207,7 @@ impl Brick {
         self.has_power.store(false, Ordering::Relaxed);
         let process = self.process.lock().take();
         self.disk.stop(true);
+        self.mover_dies.notify_waiters();
         let sessions = process.map(Process::end).unwrap_or_default();
         tokio::spawn(async move {
             tokio::time::sleep(FOUND_OUT_AFTER).await;

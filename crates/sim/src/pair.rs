@@ -15,6 +15,7 @@ pub enum Event {
     PauseServer,
     SickDisk,
     StalledDisk,
+    /// Or a mover, where there are some.
     KillMount,
     PauseMount,
     Blackout,

@@ -38,7 +38,7 @@ use crate::growth::check::{self, Side};
 use crate::kernel::Kernel;
 use crate::lead::{LEADING, Lead};
 use crate::link::{Link, LinkOptions, Role};
-use crate::managed::{MOVING, ManagedVolume, VolumeAdmin};
+use crate::managed::{MOVING, ManagedVolume, Reconnect, VolumeAdmin};
 use crate::net::Net;
 use crate::pair::Event;
 use crate::replicas::{Replicas, handles, heal_now_and_then, heal_to_the_end, may_have_gaps};
@@ -182,6 +182,16 @@ impl SetsPlay {
         let Stage { net, trace, .. } = &self.stage;
         let rng = &mut self.rng;
         self.bricks.iter().map(|brick| Link::new(owner, brick, net, rng.fork(), trace, options)).collect()
+    }
+
+    /// Connects new processes, with the numbers from `first` on.
+    fn reconnect(&self, first: usize, options: LinkOptions) -> Reconnect {
+        let (Stage { net, trace, .. }, bricks) = (self.stage.clone(), self.bricks.clone());
+        let (mut rng, mut next) = (self.rng.clone(), first);
+        Reconnect::new(Box::new(move || {
+            next += 1;
+            bricks.iter().map(|brick| Link::new(next - 1, brick, &net, rng.fork(), &trace, options)).collect()
+        }))
     }
 
     fn client(&mut self, number: usize) -> SetsClient {
@@ -367,7 +377,10 @@ impl SetsPlay {
             let movers: Vec<_> = (0..members).map(|number| self.connect(MOVING + number, options)).collect();
             links.extend(movers.clone());
             let (bricks, has_shrunk) = (self.bricks.clone(), Arc::clone(&self.stage.has_shrunk));
-            tokio::spawn(VolumeAdmin { volume, bricks, movers, has_shrunk }.run(self.rng.fork()))
+            let reconnect = self.setup.faults.pair.map(|_| self.reconnect(MOVING + members, options));
+            tokio::spawn(
+                VolumeAdmin { volume, bricks, movers: movers.into(), reconnect, has_shrunk }.run(self.rng.fork()),
+            )
         });
         let faults = Faults {
             scenario,

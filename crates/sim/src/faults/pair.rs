@@ -55,6 +55,10 @@ impl Faults {
         }
     }
 
+    fn has_movers(&self) -> bool {
+        self.scenario.sets() > 1 && self.set.pair.is_some_and(|pair| pair.contains(&Event::Admin))
+    }
+
     fn begin(&mut self, event: Event, at: usize, lasts: u64, lasting: &mut JoinSet<()>) {
         let client = self.clients[self.rng.index(self.clients.len())].clone();
         let mut part = self.part(0);
@@ -69,6 +73,7 @@ impl Faults {
                 self.sicken(at, sickness, lasts);
             }
             Event::StalledDisk => self.sicken(at, Sickness { stall_ms: 2 * lasts, ..Sickness::default() }, lasts),
+            Event::KillMount if at % 2 == 1 && self.has_movers() => self.bricks[at].mover_dies.notify_waiters(),
             // One client must be left to remove everything.
             Event::KillMount if !self.links.iter().flatten().any(|link| link.has_ended()) => {
                 self.stage.history.die(&client.name);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::try_join_all;
-use mortar_api::rebalance::{Mode, RebalanceState};
+use futures::future::{select_all, try_join_all};
+use mortar_api::rebalance::{Mode, Progress, RebalanceState};
 use mortar_fakes::rng::Rng;
 use mortar_logic::pace::throttle::Level;
 use mortar_logic::pool::change::{AddBricks, Removal, StartRemoval, StartTask, TaskReport};
@@ -14,6 +14,7 @@ use mortar_logic::pool::{Command, NodePart, TaskMode, TaskState};
 use mortar_pool::volgen;
 use mortar_rebalance::Volume;
 use mortar_rebalance::crawl::{self, Job, JobControl};
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 use super::ManagedVolume;
@@ -30,11 +31,19 @@ pub(crate) const MOVING: usize = 20;
 const TOGGLED: [&str; 2] = ["cluster.eager-lock", "cluster.lookup-optimize"];
 const OPTIONS_SET: usize = 4;
 
+/// The pause before a daemon starts a mover again.
+const RESTART: Duration = Duration::from_millis(300);
+
+pub(crate) type Reconnect = Mutex<Box<dyn FnMut() -> Vec<Arc<Link>> + Send>>;
+
 pub(crate) struct VolumeAdmin {
     pub(crate) volume: Arc<ManagedVolume>,
     pub(crate) bricks: Vec<Arc<Brick>>,
     /// The connections of each member's mover.
-    pub(crate) movers: Vec<Vec<Arc<Link>>>,
+    pub(crate) movers: Mutex<Vec<Vec<Arc<Link>>>>,
+    /// Connects the successor of a mover that has died. Without it movers do not die, because later faults would not know
+    /// the new connections.
+    pub(crate) reconnect: Option<Reconnect>,
     /// [`crate::actor::Stage::has_shrunk`]
     pub(crate) has_shrunk: Arc<AtomicBool>,
 }
@@ -95,21 +104,33 @@ impl VolumeAdmin {
     async fn job(&self, mode: Mode, task: Uuid) -> Result<(), String> {
         // Time for the movers to connect.
         tokio::time::sleep(Duration::from_millis(500)).await;
-        try_join_all((0..self.movers.len()).map(|number| self.part(number, mode, task))).await.map(drop)
+        let members = self.movers.lock().len();
+        try_join_all((0..members).map(|number| self.part(number, mode, task))).await.map(drop)
     }
 
     /// Runs one member's part of a job, and reports its end to the pool.
     async fn part(&self, number: usize, mode: Mode, task: Uuid) -> Result<(), String> {
-        let text = volgen::rebalance(&self.volume.pool.volume()).ok_or("pool: the volume has no mover's volfile")?;
-        let graph = self.volume.graph(&text, MOVING + number, &self.movers[number]);
-        let volume = Volume::of(&graph).ok_or("pool: the volume is not distributed")?;
-        let (node, checkpoint, control) = (member(number), Arc::<Shelf>::default(), JobControl::new(mode, false));
+        let (node, checkpoint) = (member(number), Arc::<Shelf>::default());
         let job = Job { mode, task, node, path: None, dry_run: false, checkpoint, level: Level::Fixed(4) };
-        crawl::run(job, volume, Arc::clone(&control)).await;
-        graph.leave().await;
-        // The process ends.
-        self.movers[number].iter().for_each(Link::give_up);
-        let done = control.progress();
+        let own: Vec<_> = self.bricks.iter().skip(number).step_by(self.volume.scenario.bricks()).collect();
+        let done = loop {
+            let links = self.movers.lock()[number].clone();
+            let death = select_all(own.iter().map(|brick| Box::pin(brick.mover_dies.notified())));
+            tokio::select! {
+                biased;
+                done = self.mover(number, job.clone(), &links) => break done?,
+                _ = death, if self.reconnect.is_some() => {}
+            }
+            cov_mark::hit!(mover_of_replica_sets_dies);
+            self.volume.pool.note(63, || format!("the mover of member {number} is dead"));
+            links.iter().for_each(Link::end);
+            while !own.iter().all(|brick| brick.is_running()) {
+                tokio::time::sleep(RESTART).await;
+            }
+            tokio::time::sleep(RESTART).await;
+            let links = self.reconnect.as_ref().map(|connect| connect.lock()()).unwrap_or_default();
+            self.movers.lock()[number] = links;
+        };
         let state = if done.state == RebalanceState::Completed { TaskState::Completed } else { TaskState::Failed };
         let part = NodePart {
             state,
@@ -119,5 +140,17 @@ impl VolumeAdmin {
             ..NodePart::default()
         };
         self.order(Command::ReportTask(TaskReport { volume: VOLUME.into(), task, node, part }))
+    }
+
+    /// One process `mortar rebalance`.
+    async fn mover(&self, number: usize, job: Job, links: &[Arc<Link>]) -> Result<Progress, String> {
+        let text = volgen::rebalance(&self.volume.pool.volume()).ok_or("pool: the volume has no mover's volfile")?;
+        let graph = self.volume.graph(&text, MOVING + number, links);
+        let volume = Volume::of(&graph).ok_or("pool: the volume is not distributed")?;
+        let control = JobControl::new(job.mode, false);
+        crawl::run(job, volume, Arc::clone(&control)).await;
+        graph.leave().await;
+        links.iter().for_each(Link::give_up);
+        Ok(control.progress())
     }
 }

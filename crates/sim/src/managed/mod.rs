@@ -22,7 +22,7 @@ use crate::link::Link;
 use crate::replicas::handles;
 use crate::scenario::{Scenario, Setup};
 use crate::witness::Pool;
-pub(crate) use admin::{MOVING, VolumeAdmin};
+pub(crate) use admin::{MOVING, Reconnect, VolumeAdmin};
 use wiring::Links;
 
 /// The longest delay before a client learns of a new volfile. It ends before a rebalance begins to change layouts.
