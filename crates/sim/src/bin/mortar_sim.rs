@@ -33,12 +33,14 @@ struct Arguments {
     new_disk: bool,
     /// Seeds whose pair lacks this event are skipped.
     event: Option<Event>,
+    /// The seed that chooses volume, work and events for all runs.
+    like: Option<u64>,
 }
 
 impl Arguments {
     fn setup_of(&self, seed: u64) -> Setup {
         let draw = if self.new_disk { pair::draw_with_new_disk } else { pair::draw };
-        let setup = if self.pairs { draw(seed) } else { self.setup };
+        let setup = if self.pairs { draw(self.like.unwrap_or(seed)) } else { self.setup };
         Setup { seed, with_text: self.setup.with_text, ..setup }
     }
 
@@ -139,7 +141,8 @@ fn tell(arguments: &Arguments, seed: u64, failure: &str, told: usize) {
     if let Some([first, second]) = setup.faults.pair {
         println!("seed {seed} ({first:?} and {second:?}, {}{plant}): {failure}", setup.scenario.name());
         let pairs = if arguments.new_disk { "--new-disk" } else { "--pairs" };
-        return println!("  again: cargo run -p mortar-sim -- {pairs} --seeds {seed}..{} --trace", seed + 1);
+        let like = arguments.like.map(|like| format!(" --like {like}")).unwrap_or_default();
+        return println!("  again: cargo run -p mortar-sim -- {pairs}{like} --seeds {seed}..{} --trace", seed + 1);
     }
     println!("seed {seed}: {failure}");
     println!(
@@ -166,10 +169,13 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
         pairs: false,
         new_disk: false,
         event: None,
+        like: None,
     };
     let mut choice = None;
     while let Some(word) = words.next() {
-        if !["--pairs", "--new-disk", "--event", "--seeds", "--jobs", "--marks", "--trace"].contains(&word.as_str()) {
+        if !["--pairs", "--new-disk", "--event", "--like", "--seeds", "--jobs", "--marks", "--trace"]
+            .contains(&word.as_str())
+        {
             choice = Some(word.clone());
         }
         let mut value = || words.next().with_context(|| format!("{word} needs a value"));
@@ -216,6 +222,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
                 let event = event.with_context(|| format!("no event {value}; there are {:?}", Event::ALL))?;
                 (arguments.pairs, arguments.event) = (true, Some(event));
             }
+            "--like" => (arguments.pairs, arguments.like) = (true, Some(value()?.parse()?)),
             "--marks" => arguments.marks = true,
             "--shrink" => arguments.shrink = true,
             _ => bail!("unknown argument {word}"),
