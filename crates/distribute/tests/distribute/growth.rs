@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mortar_distribute::Options;
-use mortar_types::fop::{Fsyncdir, Lookup, Mknod, Opendir, Readdirp, Setattr, Setxattr, setattr_valid};
+use mortar_types::fop::{Fsyncdir, Lookup, Mkdir, Mknod, Opendir, Readdirp, Setattr, Setxattr, setattr_valid};
 use mortar_types::{Context, Dict, Errno, FopKind, Fops, Gfid, Iatt, TimeFlags, Timespec, Value, keys};
 
 use crate::bricks::{Brick, Client, Volume, many};
@@ -420,4 +420,24 @@ async fn new_subvolumes_get_the_modes_and_xattrs_of_the_root_and_of_other_direct
             assert_eq!(xattrs.map(|key| brick.xattr(path, key).is_some()), [true; 3], "/{path}");
         }
     }
+}
+
+/// The subvolume may have left the volume while this client stood still, and have a directory that was removed since.
+#[tokio::test]
+async fn another_directory_on_a_leaving_subvolume_asks_for_the_volfile() {
+    if !can_run() {
+        return;
+    }
+    cov_mark::check!(rival_on_a_leaving_subvolume_asks_for_the_volfile);
+    let volume = Volume::new(2);
+    let mut client =
+        volume.client_with(Options { decommissioned: ["v-client-1".to_owned()].into(), ..Options::default() });
+    client.lookup(ROOT, "d").await.unwrap_err();
+    for connection in &client.connections {
+        let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(Gfid::random())));
+        let mkdir = Mkdir { parent: ROOT, mode: 0o755, umask: 0, name: "d".into(), xdata };
+        connection.call(&client.ctx, mkdir.into()).await.unwrap();
+    }
+    client.ctx.takes_volfiles = true;
+    assert!(client.lookup(ROOT, "d").await.unwrap_err().is_outdated());
 }

@@ -434,3 +434,23 @@ async fn an_open_file_that_is_removed_in_a_broken_move_stays_whole() {
         assert_eq!(client.look().await.contents, "Contents!", "cut after {fops} fops");
     }
 }
+
+/// A power cut has undone the last steps of the move that brought the file here.
+#[tokio::test]
+async fn a_file_moves_back_to_the_source_that_a_power_cut_has_left() {
+    cov_mark::check!(source_of_an_earlier_move_becomes_the_target);
+    let volume = Volume::replicated();
+    let (file, stack) = (program(&volume, "file", 0o750).await, volume.stack());
+    let xdata = Dict::new()
+        .with(keys::GFID_REQ, Value::Gfid(file.gfid))
+        .with(keys::XATTR_DHT_LINKTO, linkto::value(stack.subvolumes[SOURCE].name()))
+        .with(keys::XATTR_MIGRATE_MODE, linkto::saved_mode_value(0o600));
+    let (parent, name) = (file.parent, file.name.clone());
+    let old = Mknod { parent, dev: 0, mode: 0o103_600, umask: 0, name, xdata: Some(xdata) };
+    stack.fops(TARGET).fop(&user(900), old).await.unwrap();
+    stack.write(TARGET, file.gfid, 0, b"older and longer").await.unwrap();
+    assert_eq!(stack.migrate(&file).await, Ok(Moved::Moved(8)));
+    let arrived = &volume.files(TARGET, "file")[0];
+    assert_eq!((&arrived.content[..], arrived.mode), (&b"contents"[..], 0o750));
+    assert_eq!(volume.files(SOURCE, "file"), []);
+}

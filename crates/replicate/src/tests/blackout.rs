@@ -252,3 +252,29 @@ async fn the_sync_of_a_directory_accuses_a_copy_whose_disk_has_failed() {
     });
     assert_ne!(sync_root(&client).await, None, "no copy has synced");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_brick_that_returns_from_a_power_cut_during_a_change_of_the_graph_is_not_read() {
+    cov_mark::check!(next_layer_accuses_a_returned_brick);
+    let volume = Volume::new(2);
+    let children: Vec<_> = volume.bricks.iter().map(|brick| brick.connect() as Arc<dyn Fops>).collect();
+    let client_after = |before: Option<&Replicate>| {
+        let options = Options::new("v-replicate-0", ["v-client-0", "v-client-1"].map(str::to_owned));
+        let options = Options { choose_local: false, read_subvolume: Some(SubvolId(0)), ..options };
+        let layer = Replicate::replacing(before, options, children.clone());
+        Client { fops: Arc::clone(&layer) as Arc<dyn Fops>, layer, ctx: Context::default() }
+    };
+    let old = client_after(None);
+    let file = old.file("a").await;
+    old.fsync(file).await.unwrap();
+    old.chmod(file.0, 0o600).await.unwrap();
+    old.layer.quiesce().await;
+    volume.bricks[0].set_up(false);
+    volume.bricks[0].lose_unsynced();
+    volume.bricks[0].set_up(true);
+    let new = client_after(Some(&old.layer));
+    for _ in 0..2 {
+        assert_eq!(new.lookup(Gfid::ROOT, "a").await.unwrap().stat.mode & 0o777, 0o600);
+        tokio::time::sleep(crate::OTHERS_TELL * 2).await;
+    }
+}

@@ -784,3 +784,24 @@ async fn a_directory_serves_while_only_the_arbiter_has_all_its_names() {
     assert!(volume.bricks.iter().all(|brick| brick.at(&["d", "mail"]).is_none()));
     assert_eq!(other.lookup(dir, "read").await.unwrap().stat.gfid, mail);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_name_that_goes_to_another_set_does_not_stay_on_a_sick_disk() {
+    cov_mark::check!(misplaced_name_may_stay_on_a_copy);
+    let volume = Volume::new(3);
+    for (brick, layout) in volume.bricks.iter().zip(["new", "new", "old"]) {
+        brick.plant_xattr(Gfid::ROOT, keys::XATTR_DHT, layout);
+    }
+    volume.bricks[2].set_plan(|call| match call.request.kind() {
+        FopKind::Unlink => Fault::Fail(Errno::EIO),
+        _ => Fault::None,
+    });
+    let guard = Dict::new()
+        .with(keys::PREOP_PARENT_KEY, Value::str(keys::XATTR_DHT))
+        .with(keys::XATTR_DHT, Value::ptr(b"old".to_vec()));
+    let create = Mknod { parent: Gfid::ROOT, dev: 0, mode: 0o100_644, umask: 0, name: "a".into(), xdata: Some(guard) };
+    let refusal = volume.client().fop(create).await.unwrap_err();
+    assert!(refusal.xdata.is_some_and(|xdata| xdata.contains(keys::PREOP_CHECK_FAILED)));
+    assert!(volume.bricks[2].at(&["a"]).is_some());
+    assert_eq!(volume.counters(0, &[], PENDING[2]), "00000000 00000000 00000001", "a heal must remove the name");
+}

@@ -221,12 +221,6 @@ fn a_create_that_opens_the_log_neither_splits_it_nor_reads_a_stale_copy() {
 }
 
 #[test]
-fn a_brick_that_returns_from_a_power_cut_during_a_change_of_the_graph_is_not_read() {
-    cov_mark::check!(next_layer_accuses_a_returned_brick);
-    check([122_907]);
-}
-
-#[test]
 fn a_second_power_cut_does_not_take_the_report_of_a_loss_back() {
     cov_mark::check!(later_change_makes_a_loss_final);
     check([129_883]);
@@ -251,12 +245,6 @@ fn a_file_without_room_is_made_on_one_replica_set_only() {
 }
 
 #[test]
-fn a_file_moves_back_to_the_source_that_a_power_cut_has_left() {
-    cov_mark::check!(source_of_an_earlier_move_becomes_the_target);
-    check([6_009_597]);
-}
-
-#[test]
 fn a_rename_is_not_skipped_because_each_name_is_on_another_copy() {
     cov_mark::check!(rename_waits_while_copies_disagree_on_the_name);
     check([146_186]);
@@ -266,12 +254,6 @@ fn a_rename_is_not_skipped_because_each_name_is_on_another_copy() {
 fn an_rmdir_that_waits_through_an_outage_does_not_go_on_without_its_lock() {
     cov_mark::check!(change_of_names_has_outlived_its_lock);
     check([869, 1479, 145_749]);
-}
-
-#[test]
-fn a_name_that_goes_to_another_set_does_not_stay_on_a_sick_disk() {
-    cov_mark::check!(misplaced_name_may_stay_on_a_copy);
-    check([171_472]);
 }
 
 #[test]
@@ -341,7 +323,12 @@ fn a_removal_that_waits_through_a_growth_reaches_the_new_replica_set() {
 }
 
 #[test]
-fn a_mount_that_sleeps_through_a_shrink_brings_no_removed_directory_back() {
-    cov_mark::check!(rival_on_a_leaving_subvolume_asks_for_the_volfile);
-    check([6_010_815]);
+fn the_promises_hold_when_a_mover_dies() {
+    cov_mark::check!(mover_of_replica_sets_dies);
+    check([7_100_057, 7_100_127, 7_100_170, 7_100_265]);
+}
+
+#[test]
+fn a_blackout_that_takes_the_client_too_leaves_no_xattr_on_only_some_copies() {
+    check([6_110_237, 7_001_872]);
 }
