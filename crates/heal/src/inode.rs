@@ -179,7 +179,9 @@ impl Need {
         let (data, metadata) = (looks.matrix(Slot::Data), looks.matrix(Slot::Metadata));
         let entry = looks.matrix(Slot::Entry);
         Ok(Self {
-            metadata: metadata.asks_for_heal(there) || attributes_differ(looks),
+            metadata: metadata.asks_for_heal(there)
+                || attributes_differ(looks)
+                || crate::metadata::has_void_marks(session, looks),
             data: kind == FileType::Regular && (data.asks_for_heal(there) || sizes_differ(session, looks)),
             entry: is_dir && (entry.asks_for_heal(there) || data.asks_for_heal(there)),
             is_dir,

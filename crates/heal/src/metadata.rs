@@ -23,6 +23,12 @@ pub async fn heal(session: &Session<'_>, gfid: Gfid) -> Result<Healed, Error> {
     result
 }
 
+/// Whether a symlink, fifo or device has marks for contents. They were meant for its link file, which had the same gfid.
+pub(crate) fn has_void_marks(session: &Session<'_>, looks: &CopyStates) -> bool {
+    let is_special = looks.first().is_some_and(|look| !look.stat.is_regular() && !look.stat.is_dir());
+    is_special && looks.matrix(Slot::Data).asks_for_heal(session.there)
+}
+
 async fn heal_locked(session: &Session<'_>, gfid: Gfid) -> Result<Healed, Error> {
     let set = session.set;
     let looks = session.look(gfid).await;
@@ -30,6 +36,11 @@ async fn heal_locked(session: &Session<'_>, gfid: Gfid) -> Result<Healed, Error>
     let mut read = looks.matrix(Slot::Metadata);
     let direction = session.direction(Slot::Metadata, &read)?;
     let kind = looks.first().and_then(|look| look.stat.file_type()).unwrap_or(FileType::Regular);
+    let had_void_marks = has_void_marks(session, &looks);
+    if had_void_marks {
+        let corrections = session.undo(&looks.matrix(Slot::Data), session.there, ChildSet::NONE);
+        session.correct(gfid, kind, &[(Slot::Data, corrections)], None).await?;
+    }
     let plan = match decide(&direction, session.there, &looks.attributes(), set.policy) {
         MetadataDecision::Heal(plan) => plan,
         MetadataDecision::Clean => {
@@ -38,7 +49,7 @@ async fn heal_locked(session: &Session<'_>, gfid: Gfid) -> Result<Healed, Error>
                 let corrections = session.undo(&read, session.there, ChildSet::NONE);
                 session.correct(gfid, kind, &[(Slot::Metadata, corrections)], None).await?;
             }
-            return Ok(Healed { changed, ..Healed::default() });
+            return Ok(Healed { changed: changed || had_void_marks, ..Healed::default() });
         }
         MetadataDecision::SplitBrain => return Err(Error::SplitBrain(SplitBrain::Metadata)),
     };

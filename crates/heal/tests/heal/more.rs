@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use mortar_heal::Healable as _;
 use mortar_heal::sweep::{Progress, full_sweep, index_sweep};
+use mortar_logic::replicate::changelog::Changelog;
 use mortar_set::SetLayer as _;
-use mortar_types::fop::{Link, Mknod, Readlink, Symlink};
+use mortar_types::fop::{Link, Mknod, Readlink, Symlink, Xattrop, XattropOp};
 use mortar_types::{
     Abilities, ChildSet, Context, Dict, Errno, Fops, Gfid, Outcome, Pid, Reply, Request, SubvolId, Value, keys,
 };
@@ -327,4 +328,22 @@ async fn a_symlink_and_its_link_file_replace_each_other() {
         assert_healed(&cluster);
         assert_eq!(cluster.bricks[stale].root.join("s").is_symlink(), arrives);
     }
+}
+
+/// The mark would stay in the index, and keep a witness from lifting the copy's fence.
+#[tokio::test]
+async fn a_symlink_loses_a_mark_for_the_contents_of_its_link_file() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    let files = Files(&cluster.client.top);
+    files.symlink("s", "target").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    let (gfid, pending) = (files.stat("s").await.unwrap().gfid, vec![Changelog::CLEAN, Changelog([1, 0, 0])]);
+    let dict = Some(cluster.set().keys.xattrop(&pending.into(), Changelog::CLEAN));
+    let mark = Xattrop { gfid, op: XattropOp::AddArray, dict, xdata: None };
+    Fops::call(&*cluster.healer[0], &Context::internal(Pid::SELF_HEAL_DAEMON), mark.into()).await.unwrap();
+    heal(&cluster).await;
+    assert_healed(&cluster);
 }
