@@ -179,8 +179,10 @@ impl Dispatch {
             | Request::Ftruncate(_)
             | Request::Fallocate(_)
             | Request::Discard(_)
-            | Request::Zerofill(_)
-            | Request::CopyFileRange(_) => self.data.call(ctx, request, caller).await,
+            | Request::Zerofill(_) => self.data.call(ctx, request, caller).await,
+            // Each brick would read its own copy of the source, which may be stale or in the middle of another client's
+            // write. After EXDEV the kernel reads and writes instead.
+            Request::CopyFileRange(_) => Err(Errno::EXDEV.into()),
             Request::Fsync(request) => self.syncs().fsync(ctx, request).await,
             Request::Fsyncdir(request) => self.syncs().fsyncdir(ctx, request).await,
             Request::Setxattr(ref r) => {

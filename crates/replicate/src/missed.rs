@@ -93,7 +93,7 @@ pub(crate) async fn check(
     let Some(miss) = inode.last_miss.of_all(good.copies) else { return Ok(None) };
     let (ctx, stat) = (Context::internal(Context::default().pid), stat_request(inode.gfid, fd.is_some()));
     // Boxed, because this rare request must not enlarge the future of every read and write.
-    let replies = Box::pin(fds.send(&ctx, &stat, children.up(), fd, None)).await;
+    let replies = Box::pin(fds.send(&ctx, &stat, children.up(), fd)).await;
     if children.generation() != good.generation {
         return Ok(Some(Instant::now()));
     }

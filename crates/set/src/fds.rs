@@ -278,9 +278,8 @@ impl<S: Scheme> Fds<S> {
         request: &Request,
         targets: ChildSet,
         fd: Option<&Arc<OpenFd<S>>>,
-        source_fd: Option<&Arc<OpenFd<S>>>,
     ) -> Replies {
-        self.children.each(targets, |id| self.send_one(ctx, request.clone(), id, fd, source_fd)).await
+        self.children.each(targets, |id| self.send_one(ctx, request.clone(), id, fd)).await
     }
 
     pub async fn send_one(
@@ -289,16 +288,12 @@ impl<S: Scheme> Fds<S> {
         mut request: Request,
         id: SubvolId,
         fd: Option<&Arc<OpenFd<S>>>,
-        source_fd: Option<&Arc<OpenFd<S>>>,
     ) -> Outcome<Reply> {
         if let Some(open) = fd {
             let fd = open.at(id).await?;
             if let Some(place) = request.fd_mut() {
                 *place = fd;
             }
-        }
-        if let (Some(open), Request::CopyFileRange(copy)) = (source_fd, &mut request) {
-            copy.fd_in = open.at(id).await?;
         }
         self.children.read(ctx, id, request).await
     }

@@ -1,5 +1,6 @@
 //! The kinds of work. Each runs in a directory of its own, and records its operations as [`crate::ledger::Call`]s.
 
+mod copies;
 mod counters;
 mod files;
 mod idle_dirs;
@@ -37,6 +38,7 @@ pub(crate) static WORKS: &[Work] = &[
     xattrs::WORK,
     idle_dirs::WORK,
     scramble::WORK,
+    copies::WORK,
 ];
 
 #[derive(Debug)]

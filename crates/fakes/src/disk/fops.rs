@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
 use mortar_types::fop::{
-    AckReply, ChangeReply, CopyReply, OpenReply, RchecksumReply, ReadReply, ReadlinkReply, SeekReply, SeekWhat,
-    StatfsReply, WriteReply,
+    AckReply, ChangeReply, OpenReply, RchecksumReply, ReadReply, ReadlinkReply, SeekReply, SeekWhat, StatfsReply,
+    WriteReply,
 };
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
 use mortar_types::{
@@ -139,13 +139,6 @@ impl DiskState {
                 let end = start.saturating_add(at(r.size)).min(node.data.len());
                 node.data[start..end].fill(0);
             }),
-            Request::CopyFileRange(r) => {
-                let source = self.tree.get(self.opened(r.gfid_in, r.fd_in)?)?;
-                let (stat, data) = (source.iatt(), Bytes::copy_from_slice(range(source, r.offset_in, r.size)));
-                let target = self.opened(r.gfid_out, r.fd_out)?;
-                let (pre, post) = self.write(target, r.offset_out, &data, time)?;
-                Ok(CopyReply { copied: data.len() as u32, stat, pre, post, xdata: None }.into())
-            }
             Request::Fsync(r) => {
                 let gfid = self.opened(r.gfid, r.fd)?;
                 let also = xdata.and_then(|xdata| xdata.get_bytes(keys::SYNC_ALSO)).cloned().unwrap_or_default();

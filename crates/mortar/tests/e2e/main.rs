@@ -43,6 +43,7 @@ mod sharding;
 mod shared;
 mod silent_mounts;
 mod split_brain;
+mod stale_copies;
 mod stalls;
 mod status;
 mod steps;

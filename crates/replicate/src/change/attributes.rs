@@ -65,7 +65,7 @@ impl AttributeChanges {
         };
         assert!(marked || targets == self.children.everybody(), "a change that leaves a copy out has a dirty mark");
         let sessions = self.children.disk_sessions();
-        let replies = self.fds.send(&Context { granted_at, ..ctx.clone() }, &request, targets, fd.as_ref(), None).await;
+        let replies = self.fds.send(&Context { granted_at, ..ctx.clone() }, &request, targets, fd.as_ref()).await;
         // The permissions may have changed, so the bricks must check the next open.
         self.fds.drop_spare(inode.gfid);
         if let Some(mtime) = earliest_mtime(&replies) {

@@ -33,7 +33,6 @@ pub(crate) struct Change<'a> {
     pub(crate) inode: Arc<Inode>,
     pub(crate) fd: Option<Arc<OpenFd>>,
     /// The file that COPY_FILE_RANGE reads.
-    pub(crate) source_fd: Option<Arc<OpenFd>>,
     pub(crate) range: Range,
     pub(crate) kind: BurstChange,
     /// `None` for a change that no lead makes, or that does no harm if it is made late.
@@ -71,7 +70,7 @@ pub(crate) struct DataChanges {
 }
 
 impl DataChanges {
-    /// WRITE, TRUNCATE, FTRUNCATE, FALLOCATE, DISCARD, ZEROFILL, COPY_FILE_RANGE.
+    /// WRITE, TRUNCATE, FTRUNCATE, FALLOCATE, DISCARD, ZEROFILL.
     pub(crate) async fn call(&self, ctx: &Context, mut request: Request, caller: &Caller) -> Outcome<Reply> {
         let fd = self.fds.of(&request)?;
         let inode = self.inodes.get(request.gfid().ok_or(Errno::EINVAL)?);
@@ -116,19 +115,14 @@ impl DataChanges {
             Request::Fallocate(r) => (Range::of(r.offset, r.size), BurstChange::Alone { flush: true }),
             Request::Discard(r) => (Range::of(r.offset, r.size), BurstChange::Alone { flush: true }),
             Request::Zerofill(r) => (Range::of(r.offset, r.size), BurstChange::Alone { flush: true }),
-            Request::CopyFileRange(r) => (Range::of(r.offset_out, r.size.into()), BurstChange::Alone { flush: true }),
             _ => return Err(Errno::ENOSYS.into()),
         };
-        let source_fd = match &request {
-            Request::CopyFileRange(copy) => self.fds.get(copy.fd_in)?,
-            _ => None,
-        };
-        self.change(ctx, Change { request, inode, fd, source_fd, range, kind, caller: Some(caller) }).await
+        self.change(ctx, Change { request, inode, fd, range, kind, caller: Some(caller) }).await
     }
 
     pub(crate) async fn change(&self, ctx: &Context, change: Change<'_>) -> Outcome<Reply> {
         self.children.up_quorum()?;
-        let Change { mut request, inode, fd, source_fd, range, kind, caller } = change;
+        let Change { mut request, inode, fd, range, kind, caller } = change;
         if matches!(request, Request::Truncate(_) | Request::Ftruncate(_)) {
             inode.told_size.forget();
         }
@@ -153,7 +147,7 @@ impl DataChanges {
         let appends_to = appends_to(&request, fd.as_deref());
         let sessions = self.children.disk_sessions();
         let locked = Context { granted_at, ..ctx.clone() };
-        let sending = self.fds.send(&locked, &request, sent_to, fd.as_ref(), source_fd.as_ref());
+        let sending = self.fds.send(&locked, &request, sent_to, fd.as_ref());
         let (mut replies, was_alone) = order.watch(sending).await;
         fail_short_writes(&mut replies, self.children.arbiters);
         let terms = Terms { slot: Slot::Data, quorum: self.children.quorum, good: Some(targets.good), refused };
@@ -374,7 +368,7 @@ impl DataChanges {
             let is_nobody_accused = known.is_some_and(|known| known.readable.informed == up);
             let datasync = if is_nobody_accused { request.datasync } else { 0 };
             let alone = Request::from(Fsync { datasync, ..request.clone() });
-            let mut replies = self.fds.send(ctx, &alone, up, fd.as_ref(), None).await;
+            let mut replies = self.fds.send(ctx, &alone, up, fd.as_ref()).await;
             if replies.iter().all(|(_, reply)| matches!(reply, Some(Ok(_)))) {
                 stale_stat::correct(&self.copies, ctx, &inode, &mut replies, ChildSet::NONE).await?;
                 self.unsynced.note_synced(inode.gfid, up).await;
@@ -382,15 +376,7 @@ impl DataChanges {
             }
         }
         let request = request.into();
-        let change = Change {
-            request,
-            inode,
-            fd,
-            source_fd: None,
-            range: Range::of(0, 0),
-            kind: BurstChange::Flush,
-            caller: None,
-        };
+        let change = Change { request, inode, fd, range: Range::of(0, 0), kind: BurstChange::Flush, caller: None };
         self.change(ctx, change).await
     }
 }
@@ -447,7 +433,6 @@ fn stat_after<'a>(replies: &'a Replies, verdict: &Verdict) -> Option<&'a Iatt> {
     match replies[id].as_ref()?.as_ref().ok()? {
         Reply::WriteReply(reply) => Some(&reply.post),
         Reply::ChangeReply(reply) => Some(&reply.post),
-        Reply::CopyReply(reply) => Some(&reply.post),
         _ => None,
     }
 }
@@ -487,13 +472,12 @@ fn size_before_led(request: &Request, fd: Option<&OpenFd>, led: Option<&Outcome<
     }
 }
 
-/// Turns the reply of a copy that wrote less than the others into a failure. Arbiters are exempt: they store no
-/// contents, so COPY_FILE_RANGE rightly copies zero bytes there.
+/// Turns the reply of a copy that wrote less than the others into a failure.
 fn fail_short_writes(replies: &mut Replies, arbiters: Option<ChildSet>) {
     let written = replies.map(|id, reply| match reply {
+        // An arbiter stores nothing, so it always takes all.
         _ if arbiters.is_some_and(|arbiters| arbiters[id]) => None,
         Some(Ok(Reply::WriteReply(reply))) => Some(reply.written),
-        Some(Ok(Reply::CopyReply(reply))) => Some(reply.copied),
         _ => None,
     });
     let short = verdict::short_writes(&written);

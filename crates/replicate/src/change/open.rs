@@ -70,7 +70,6 @@ impl Opens {
                 request: truncate.into(),
                 inode,
                 fd: self.fds.get(reply.fd)?,
-                source_fd: None,
                 range: Range::ALL,
                 kind: BurstChange::Alone { flush: false },
                 caller: None,

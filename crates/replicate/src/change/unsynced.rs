@@ -233,7 +233,7 @@ impl Unsynced {
         fd: Option<&Arc<OpenFd>>,
         up: ChildSet,
     ) -> (ChildSet, Outcome<Reply>) {
-        let replies = self.fds.send(ctx, request, up, fd, None).await;
+        let replies = self.fds.send(ctx, request, up, fd).await;
         let synced = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
         let outcome = self.children.check_quorum(synced).and_then(|()| synced_everywhere(replies));
         (synced, outcome)

@@ -195,7 +195,7 @@ impl Copies {
         up: ChildSet,
         replies: &mut LookupReplies,
     ) -> Outcome<()> {
-        let stats = self.fds.send(ctx, &fstat.into(), open.open_at().and(up), Some(open), None).await;
+        let stats = self.fds.send(ctx, &fstat.into(), open.open_at().and(up), Some(open)).await;
         for (id, stat) in stats.iter() {
             if let Some(Ok(Reply::StatReply(stat))) = stat {
                 let postparent = Iatt::default();

@@ -52,7 +52,7 @@ impl Listings {
         }
         let lister = open.as_ref().and_then(|open| open.listing.lock().child);
         let (mut reply, child) = match lister {
-            Some(child) => match self.fds.send_one(ctx, request.clone(), child, open.as_ref(), None).await {
+            Some(child) => match self.fds.send_one(ctx, request.clone(), child, open.as_ref()).await {
                 Err(failure) if failure.errno == Errno::ENOTCONN && can_move(open.as_deref()) => {
                     let moved = self.list_elsewhere(ctx, gfid, open.as_ref(), Some(child), &mut request).await?;
                     if let Some(open) = &open {
@@ -70,7 +70,7 @@ impl Listings {
         *self.copies.inodes.get(gfid).listed.lock() = Some(Instant::now());
         while let Some(next) = tidy(gfid, open.as_deref(), &mut reply) {
             set_offset(&mut request, next);
-            reply = self.fds.send_one(ctx, request.clone(), child, open.as_ref(), None).await?;
+            reply = self.fds.send_one(ctx, request.clone(), child, open.as_ref()).await?;
         }
         if let Reply::ReaddirpReply(reply) = &mut reply {
             reply.entries.iter_mut().for_each(|entry| strip_counters(&mut entry.xdata));
@@ -132,7 +132,7 @@ impl Listings {
             };
             untried.remove(child);
             tried.insert(child);
-            match self.fds.send_one(ctx, request.clone(), child, open, None).await {
+            match self.fds.send_one(ctx, request.clone(), child, open).await {
                 Ok(reply) => {
                     if let Some(open) = open {
                         open.listing.lock().child = Some(child);

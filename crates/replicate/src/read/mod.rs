@@ -199,7 +199,7 @@ impl Reader {
         fd: Option<&Arc<OpenFd>>,
     ) -> Outcome<Reply> {
         let sent = Instant::now();
-        let outcome = self.fds.send_one(ctx, request, child, fd, None).await;
+        let outcome = self.fds.send_one(ctx, request, child, fd).await;
         if outcome.is_ok() {
             self.children.answered(child, sent.elapsed());
         }

@@ -598,36 +598,6 @@ async fn a_removed_directory_that_is_open_can_be_looked_at_for_longer_than_copie
     }
 }
 
-/// An arbiter keeps no contents, so it has nothing to copy and misses nothing.
-#[tokio::test(start_paused = true)]
-async fn an_arbiter_that_copies_nothing_is_not_accused() {
-    let volume = Volume::new(3);
-    let client = volume.client_with(|options| options.arbiter_count = 1);
-    let (source, target) = (client.file("a").await, client.file("b").await);
-    client.write(source, 0, "one").await.unwrap();
-    client.layer.quiesce().await;
-    let arbiter = volume.bricks[2].connect() as Arc<dyn Fops>;
-    arbiter.fop(&client.ctx, Truncate { gfid: source.0, offset: 0, xdata: None }).await.unwrap();
-    for is_there in [true, false] {
-        volume.bricks[1].set_up(is_there);
-        let copy = CopyFileRange {
-            gfid_in: source.0,
-            gfid_out: target.0,
-            fd_in: source.1,
-            fd_out: target.1,
-            offset_in: 0,
-            offset_out: 0,
-            size: 3,
-            flags: 0,
-            xdata: None,
-        };
-        assert_eq!(client.fop(copy).await.unwrap().copied, 3, "second copy there: {is_there}");
-        client.layer.quiesce().await;
-        let accuses = volume.counters(0, &["b"], PENDING[2]);
-        assert!(accuses == "-" || accuses.starts_with("00000000"), "{accuses}");
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_directory_is_synced_where_it_is() {
     let volume = Volume::new(3);

@@ -19,10 +19,10 @@ pub async fn pass_lock<S: Scheme>(
     let fd = fds.of(&request)?;
     let (attempt, waits, unlocks) = as_attempt(&request);
     if unlocks {
-        return first_success(fds.send(ctx, &attempt, children.everybody(), fd.as_ref(), None).await);
+        return first_success(fds.send(ctx, &attempt, children.everybody(), fd.as_ref()).await);
     }
     let up = children.up_quorum()?;
-    let replies = fds.send(ctx, &attempt, up, fd.as_ref(), None).await;
+    let replies = fds.send(ctx, &attempt, up, fd.as_ref()).await;
     let granted = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
     let refused =
         replies.iter().any(|(_, reply)| matches!(reply, Some(Err(failure)) if failure.errno == Errno::EAGAIN));
@@ -30,13 +30,13 @@ pub async fn pass_lock<S: Scheme>(
         return first_success(replies);
     }
     let undo = as_unlock(&request);
-    drop(fds.send(ctx, &undo, granted, fd.as_ref(), None).await);
+    drop(fds.send(ctx, &undo, granted, fd.as_ref()).await);
     if !waits {
         return Err(Errno::EAGAIN.into());
     }
     let mut outcome = Err(Errno::ENOTCONN.into());
     for id in children.ids().filter(|id| up[*id]) {
-        let reply = fds.send_one(ctx, request.clone(), id, fd.as_ref(), None).await;
+        let reply = fds.send_one(ctx, request.clone(), id, fd.as_ref()).await;
         if outcome.is_err() {
             outcome = reply;
         }

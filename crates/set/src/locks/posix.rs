@@ -59,7 +59,7 @@ impl<S: Scheme> PosixLocks<S> {
         if !is_locked.load(Ordering::Acquire) {
             return Ok(AckReply { xdata: None }.into());
         }
-        first_success(self.fds.send(ctx, &request.into(), self.children.everybody(), fd.as_ref(), None).await)
+        first_success(self.fds.send(ctx, &request.into(), self.children.everybody(), fd.as_ref()).await)
     }
 }
 
@@ -165,7 +165,7 @@ impl<S: Scheme> PosixCall<'_, S> {
     async fn wait_at(&self, id: SubvolId) -> Outcome<Reply> {
         let (Lk { gfid, flock, .. }, children) = (self.request, &self.locks.children);
         let request = self.request.clone().into();
-        let mut waiting = std::pin::pin!(self.locks.fds.send_one(self.ctx, request, id, self.open.as_ref(), None));
+        let mut waiting = std::pin::pin!(self.locks.fds.send_one(self.ctx, request, id, self.open.as_ref()));
         let mut has_left = false;
         loop {
             match tokio::time::timeout(REQUEUED_AFTER, &mut waiting).await {
@@ -188,7 +188,7 @@ impl<S: Scheme> PosixCall<'_, S> {
         let mut pauses_ms = pauses_ms.iter();
         loop {
             let request = Lk { cmd: LockCmd::Set, ..self.request.clone() }.into();
-            let outcome = self.locks.fds.send_one(self.ctx, request, id, self.open.as_ref(), None).await;
+            let outcome = self.locks.fds.send_one(self.ctx, request, id, self.open.as_ref()).await;
             match pauses_ms.next().filter(|_| matches!(&outcome, Err(failure) if failure.errno == Errno::EAGAIN)) {
                 Some(0) => {}
                 Some(ms) => tokio::time::sleep(Duration::from_millis(*ms)).await,
@@ -273,7 +273,7 @@ impl<S: Scheme> PosixCall<'_, S> {
     }
 
     async fn send(&self, request: Lk, targets: ChildSet) -> Replies {
-        self.locks.fds.send(self.ctx, &request.into(), targets, self.open.as_ref(), None).await
+        self.locks.fds.send(self.ctx, &request.into(), targets, self.open.as_ref()).await
     }
 }
 
