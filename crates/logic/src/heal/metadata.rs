@@ -120,7 +120,9 @@ pub fn decide(
     let advanced = linkto::most_advanced(sources, |child| copies[child].as_ref().map(|copy| copy.mode));
     // A client that has read a size which reached one copy only has not stored it again after its own writes.
     let longest = advanced.with_max(|child| copies[child].as_ref().and_then(Attributes::sharded_size));
-    let fit = longest.with_max(|child| witnesses.contains(child));
+    // A brick that has crashed marks its own copy dirty, although that may have lost the last change.
+    let changed = |child: SubvolId| copies[child].as_ref().map(|copy| copy.ctime).filter(|_| !witnesses.is_empty());
+    let fit = longest.with_max(changed).with_max(|child| witnesses.contains(child));
     // Every write removes a file's capabilities without a mark. So a copy that has missed a write has too many, and one
     // that a heal is writing to has too few.
     let current = fit.with_max(|child| copies[child].as_ref().is_some_and(|copy| !copy.has_stale_contents));
@@ -267,6 +269,15 @@ mod tests {
         let matrix = Matrix::from_rows(&[&[0, 0], &[2, 0]], &[0, 0]);
         let MetadataDecision::Heal(plan) = check(&matrix, &[owned_by(1), owned_by(2)]) else { panic!("must heal") };
         assert_eq!((plan.source, plan.sinks, plan.unmarked_sinks), (SubvolId(1), only(0), ChildSet::NONE));
+    }
+
+    #[test]
+    fn a_dirty_copy_does_not_undo_a_later_change() {
+        let matrix = Matrix::from_rows(&[&[0, 0], &[0, 0]], &[1, 0]);
+        let copies =
+            [1, 2].map(|uid| Some(Attributes { uid, ctime: Timespec::new(uid.into(), 0), ..Attributes::default() }));
+        let MetadataDecision::Heal(plan) = check(&matrix, &copies) else { panic!("must heal") };
+        assert_eq!(plan.source, SubvolId(1));
     }
 
     #[test]

@@ -200,7 +200,7 @@ fn keep_marks_of_move(loc: Loc<'_>, is_chmod: bool) -> Outcome<()> {
     // Without a saved mode the bits were the file's own.
     let Some(saved) = xattr::get_array(loc, key)?.map(u32::from_be_bytes) else { return Ok(()) };
     let own = if is_chmod { mode } else { linkto::own_mode_after_chown(mode, saved) };
-    // A crash in between leaves a file without marks, which has not begun to move.
+    // A crash before the chmod leaves the file unmarked, as on GlusterFS's bricks. A mover checks the marks before its flip.
     xattr::set(loc, key, &own.to_be_bytes(), SetMode::Any)?;
     Ok(at::chmod(loc, own | COPYING_MARKS)?)
 }
