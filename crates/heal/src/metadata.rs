@@ -5,20 +5,36 @@ use mortar_logic::heal::metadata::{Attributes, MetadataDecision, MetadataPlan, d
 use mortar_logic::heal::undo::drop_accusations;
 use mortar_logic::replicate::changelog::Slot;
 use mortar_types::fop::{Removexattr, Setattr, Setxattr, setattr_valid};
-use mortar_types::{ChildSet, Dict, Errno, FileType, FopKind, Gfid, SubvolId, Value, key};
+use mortar_types::{ChildSet, Dict, Errno, FileType, FopKind, Gfid, SubvolId, Value, key, keys};
 
 use crate::error::SplitBrain;
 use crate::look::{CopyState, CopyStates};
 use crate::set::Session;
 use crate::{Error, Healed};
 
-/// The xattr that the kernel drops with every write, and with every change of owner, even to the same one.
-pub(crate) const CAPABILITY: &str = "security.capability";
-
 pub async fn heal(session: &Session<'_>, gfid: Gfid) -> Result<Healed, Error> {
+    if let Some(healed) = under_lock(session, gfid, false).await? {
+        return Ok(healed);
+    }
+    // A write removes capabilities without the lock of the attributes. The heal would give them back to its sinks.
+    let contents = session.range_lock(gfid, 0, 0);
+    session.lock(&contents).await?;
+    let result = under_lock(session, gfid, true).await;
+    session.unlock(&contents).await;
+    result.map(Option::unwrap_or_default)
+}
+
+/// `None` if a copy has capabilities, unless the caller `stops_writers`.
+async fn under_lock(session: &Session<'_>, gfid: Gfid, stops_writers: bool) -> Result<Option<Healed>, Error> {
     let lock = session.metadata_lock(gfid);
     session.lock(&lock).await?;
-    let result = heal_locked(session, gfid).await;
+    let looks = session.look(gfid).await;
+    let is_capable = |child| looks.get(child).is_some_and(|look| look.xattrs.contains(keys::XATTR_CAPABILITY));
+    let result = if stops_writers || !session.there.iter().any(is_capable) {
+        heal_locked(session, gfid, looks).await.map(Some)
+    } else {
+        Ok(None)
+    };
     session.unlock(&lock).await;
     result
 }
@@ -29,9 +45,8 @@ pub(crate) fn has_void_marks(session: &Session<'_>, looks: &CopyStates) -> bool 
     is_special && looks.matrix(Slot::Data).asks_for_heal(session.there)
 }
 
-async fn heal_locked(session: &Session<'_>, gfid: Gfid) -> Result<Healed, Error> {
+async fn heal_locked(session: &Session<'_>, gfid: Gfid, looks: CopyStates) -> Result<Healed, Error> {
     let set = session.set;
-    let looks = session.look(gfid).await;
     looks.complete()?;
     let mut read = looks.matrix(Slot::Metadata);
     let direction = session.direction(Slot::Metadata, &read)?;
@@ -130,13 +145,13 @@ pub(crate) async fn restore_capabilities(
     model: &CopyState,
     sinks: ChildSet,
 ) -> Vec<(SubvolId, Error)> {
-    let Some(value) = model.xattrs.get(CAPABILITY) else { return Vec::new() };
-    let (gfid, dict) = (model.stat.gfid, Some(Dict::new().with(CAPABILITY, value.clone())));
+    let Some(value) = model.xattrs.get(keys::XATTR_CAPABILITY) else { return Vec::new() };
+    let (gfid, dict) = (model.stat.gfid, Some(Dict::new().with(keys::XATTR_CAPABILITY, value.clone())));
     session.failures(sinks, |_| Setxattr { gfid, flags: 0, dict: dict.clone(), xdata: None }).await
 }
 
 fn is_capable(attributes: &Attributes) -> bool {
-    attributes.xattrs.iter().any(|(name, _)| name == CAPABILITY)
+    attributes.xattrs.iter().any(|(name, _)| name == keys::XATTR_CAPABILITY)
 }
 
 async fn copy_xattrs(
@@ -160,7 +175,7 @@ async fn copy_xattrs(
     let differing: Dict = model
         .xattrs
         .iter()
-        .filter(|pair| !stale.xattrs.contains(pair) || pair.0 == CAPABILITY)
+        .filter(|pair| !stale.xattrs.contains(pair) || pair.0 == keys::XATTR_CAPABILITY)
         .map(|(name, value)| (name.clone().into(), Value::Ptr(value.clone())))
         .collect();
     if !differing.is_empty() {

@@ -297,6 +297,8 @@ pub const XATTR_DHT_MDS: &str = "trusted.glusterfs.dht.mds";
 /// On one copy of a directory: `mortar_logic::distribute::crashed`.
 pub const XATTR_DHT_CRASHED: &str = "trusted.glusterfs.dht.crashed";
 pub const XATTR_DHT_LINKTO: &str = "trusted.glusterfs.dht.linkto";
+/// A program's capabilities. The kernel drops them with every write, and with every change of owner, even to the same one.
+pub const XATTR_CAPABILITY: &str = "security.capability";
 /// Set on the source of a move beside the link xattr: its mode without the marks, big-endian. The marks are two bits that
 /// the file may have of its own. Without this xattr, a mover would have to guess them. GlusterFS ignores it.
 pub const XATTR_MIGRATE_MODE: &str = "trusted.mortar.migrate-mode";

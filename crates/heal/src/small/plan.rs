@@ -5,11 +5,11 @@ use mortar_logic::heal::metadata::Attributes;
 use mortar_logic::heal::{data, metadata};
 use mortar_logic::replicate::changelog::Slot;
 use mortar_types::fop::setattr_valid;
+use mortar_types::keys::XATTR_CAPABILITY;
 use mortar_types::{ChildSet, FileType, SubvolId, keys};
 
 use super::BYTES_MAX;
 use crate::look::{CopyState, CopyStates, Slots, takes_back};
-use crate::metadata::CAPABILITY;
 use crate::set::Session;
 
 /// What a heal has to do for one file.
@@ -53,7 +53,7 @@ impl Plan {
             _ => return None,
         };
         let is_unfit = |(source, _)| {
-            looks.get(source).is_none_or(|look| look.stat.size > BYTES_MAX || look.xattrs.contains(CAPABILITY))
+            looks.get(source).is_none_or(|look| look.stat.size > BYTES_MAX || look.xattrs.contains(XATTR_CAPABILITY))
         };
         // The times are copied once, so everything must come from one copy.
         let disagree = content.zip(attributes).is_some_and(|((one, _), (other, _))| one != other);

@@ -7,14 +7,14 @@ use std::time::Duration;
 use mortar_heal::sweep::{Progress, index_sweep, index_sweep_sparing};
 use mortar_heal::under_way::UnderWay;
 use mortar_set::SetLayer as _;
-use mortar_types::{ChildSet, Fops, Gfid, SubvolId};
+use mortar_types::{ChildSet, Fops, Gfid, SubvolId, keys};
 use tokio::sync::oneshot;
 
 use mortar_fakes::local::DirectoryBrick;
 
 use crate::bricks::{Client, Cluster};
 use crate::files::Files;
-use crate::scenarios::{assert_healed, heal};
+use crate::scenarios::{NET_RAW, assert_healed, heal};
 use crate::tree::xattr;
 
 const FILE_BYTES: usize = 5 << 20;
@@ -125,32 +125,17 @@ async fn a_heal_does_not_undo_the_times_of_a_change_beside_it() {
             }
             cluster.client.replicate.quiesce().await;
             cluster.up(1);
-            let (client, (begin, begun)) = (cluster.another_client(), oneshot::channel());
-            let (end, ended) = oneshot::channel::<()>();
-            let changer = tokio::spawn(async move {
-                begun.await.ok()?;
-                let files = Files(&client.top);
+            let change = move |top: Arc<dyn Fops>| async move {
+                let files = Files(&top);
                 match healed {
                     "contents" => files.set_mtime("file", 1000).await.unwrap(),
                     "attributes" => files.fifo("dir/new").await.unwrap(),
                     _ => files.set_mtime("dir", 1000).await.unwrap(),
                 }
-                client.replicate.quiesce().await;
-                drop(end);
-                Some(())
-            });
-            cluster.healer[1].interpose(fops, async move {
-                begin.send(()).unwrap();
-                // The change may have to wait for the healer's lock.
-                let _ = tokio::time::timeout(Duration::from_millis(50), ended).await;
-            });
-            index_sweep(&cluster.set(), ChildSet::only(SubvolId(0)), &Progress::default()).await.unwrap();
-            cluster.healer[1].interpose(usize::MAX, async {});
-            if changer.await.unwrap().is_none() {
+            };
+            if !heal_meets(&cluster, fops, change).await {
                 break;
             }
-            heal(&cluster).await;
-            assert_healed(&cluster);
         }
     }
 }
@@ -376,4 +361,57 @@ async fn the_heal_of_a_link_does_not_undo_an_earlier_time_that_is_set_meanwhile(
         let (source, sink) = (Files(&bricks[0]).stat("b").await.unwrap(), Files(&bricks[1]).stat("b").await.unwrap());
         assert_eq!(sink.mtime, source.mtime, "after {fops} fops");
     }
+}
+
+#[tokio::test]
+async fn a_write_beside_the_heal_of_a_capability_removes_it_from_all_copies() {
+    if !crate::can_run() {
+        return;
+    }
+    for fops in 0.. {
+        let cluster = Cluster::new(2);
+        let files = Files(&cluster.client.top);
+        files.create("ping", b"old").await.unwrap();
+        cluster.client.replicate.quiesce().await;
+        cluster.down(1);
+        files.setxattr("ping", keys::XATTR_CAPABILITY, &NET_RAW).await.unwrap();
+        cluster.client.replicate.quiesce().await;
+        cluster.up(1);
+        if !heal_meets(&cluster, fops, |top| async move { Files(&top).write_at("ping", 0, b"new").await.unwrap() })
+            .await
+        {
+            break;
+        }
+        assert_eq!(xattr(&cluster.bricks[1].root.join("ping"), keys::XATTR_CAPABILITY), None, "at fop {fops}");
+    }
+}
+
+/// Heals brick 1, while another client makes a change before the healer's request number `fops` to it. Returns false if
+/// there are fewer requests. Otherwise the copies must end up equal.
+async fn heal_meets<F>(cluster: &Cluster, fops: usize, change: impl FnOnce(Arc<dyn Fops>) -> F + Send + 'static) -> bool
+where
+    F: Future<Output = ()> + Send,
+{
+    let (client, (begin, begun)) = (cluster.another_client(), oneshot::channel());
+    let (end, ended) = oneshot::channel::<()>();
+    let changer = tokio::spawn(async move {
+        begun.await.ok()?;
+        change(Arc::clone(&client.top)).await;
+        client.replicate.quiesce().await;
+        drop(end);
+        Some(())
+    });
+    cluster.healer[1].interpose(fops, async move {
+        begin.send(()).unwrap();
+        // The change may have to wait for the healer's lock.
+        let _ = tokio::time::timeout(Duration::from_millis(50), ended).await;
+    });
+    index_sweep(&cluster.set(), ChildSet::only(SubvolId(0)), &Progress::default()).await.unwrap();
+    cluster.healer[1].interpose(usize::MAX, async {});
+    let has_met = changer.await.unwrap().is_some();
+    if has_met {
+        heal(cluster).await;
+        assert_healed(cluster);
+    }
+    has_met
 }

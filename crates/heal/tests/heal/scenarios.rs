@@ -193,7 +193,7 @@ async fn setuid_survives() {
     .await;
 }
 
-const NET_RAW: [u8; 20] = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+pub(crate) const NET_RAW: [u8; 20] = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
 /// The kernel drops `security.capability` with every change of owner, and a heal sets the owner.
 #[tokio::test]
