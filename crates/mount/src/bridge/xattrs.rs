@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mortar_types::fop::{Fgetxattr, Fremovexattr, Fsetxattr, Getxattr, Removexattr, Setxattr};
-use mortar_types::{Dict, Errno, Value, key, keys};
+use mortar_types::{Context, Dict, Errno, Value, key, keys};
 
 use super::callers::is_root;
 use super::config::Config;
@@ -14,7 +14,6 @@ use crate::kernel::reply::{Answer, Body};
 const SELINUX: &str = "security.selinux";
 /// The name under which bricks list the SELinux label.
 const SELINUX_KEPT: &str = "trusted.glusterfs.selinux";
-const CAPABILITY: &str = "security.capability";
 
 /// Commands to a brick's lock table, given by asking for an xattr.
 const CLEAR_LOCKS_PREFIX: &str = "glusterfs.clrlk.";
@@ -105,9 +104,9 @@ impl Xattrs<'_> {
     pub(super) async fn get(&self, name: &Bytes, size: u32) -> Result<Response> {
         let key = &*key::of_bytes(name);
         self.served.gettable(key, is_root(self.call.ctx))?;
-        // Before the first write the kernel asks whether there are capabilities to remove. A brick's kernel removes
-        // them itself, and a file that is open for writing cannot be executed.
-        if key == CAPABILITY && size == 0 && self.inode.any_open().is_some_and(|file| file.writes) {
+        // Before the first write the kernel asks whether there are capabilities to remove. A brick's kernel or
+        // `shard` removes them, and a file that is open for writing cannot be executed.
+        if key == keys::XATTR_CAPABILITY && size == 0 && self.inode.any_open().is_some_and(|file| file.writes) {
             return Err(Errno::ENODATA);
         }
         let dict = self.fetch(Some(name.clone())).await?;
@@ -130,11 +129,13 @@ impl Xattrs<'_> {
 
     pub(super) async fn remove(&self, name: Bytes) -> Result<Response> {
         self.served.settable(&key::of_bytes(&name))?;
-        let gfid = self.inode.gfid;
+        let (gfid, root) = (self.inode.gfid, Context { pid: self.call.ctx.pid, ..Context::default() });
+        // The kernel has checked the caller. It also removes capabilities for one who truncates a file and does not own it.
+        let call = if name == keys::XATTR_CAPABILITY { self.call.asked_by(&root) } else { self.call };
         let request = Removexattr { gfid, name: name.clone(), xdata: None };
-        if let Err(errno) = self.call.ask(request).await {
+        if let Err(errno) = call.ask(request).await {
             let fd = self.inode.open_file(errno)?.fd;
-            self.call.ask(Fremovexattr { gfid, fd, name, xdata: None }).await?;
+            call.ask(Fremovexattr { gfid, fd, name, xdata: None }).await?;
         }
         self.recall_listing();
         Ok(Response::empty())
