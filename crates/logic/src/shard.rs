@@ -9,7 +9,7 @@
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
-use mortar_types::keys::{XATTR_SHARD_BLOCK_SIZE, XATTR_SHARD_FILE_SIZE};
+use mortar_types::keys::{XATTR_CAPABILITY, XATTR_SHARD_BLOCK_SIZE, XATTR_SHARD_FILE_SIZE};
 use mortar_types::{Dict, Gfid, Iatt, Value};
 
 /// The directory of all pieces but the bases, in the volume's root.
@@ -104,11 +104,12 @@ impl Form {
     }
 }
 
-/// Makes a lookup, a stat or a listing fetch both xattrs.
+/// Makes a lookup, a stat or a listing fetch both xattrs, and the capabilities that a change of a piece must remove.
 pub fn ask(xdata: &mut Option<Dict>) {
     let xdata = xdata.get_or_insert_default();
     xdata.set(XATTR_SHARD_BLOCK_SIZE, Value::Uint(0));
     xdata.set(XATTR_SHARD_FILE_SIZE, Value::Uint(TOTALS_BYTES as u64));
+    xdata.set(XATTR_CAPABILITY, Value::Uint(0));
 }
 
 /// Sets both xattrs in the xdata of a request that makes a base or a marker.

@@ -15,7 +15,7 @@ mod write;
 use std::sync::Arc;
 
 use mortar_types::fop::{CopyFileRange, LockType};
-use mortar_types::{Context, Errno, Fd, Outcome, Reply, Request};
+use mortar_types::{Context, Effect, Errno, Fd, Outcome, Reply, Request};
 
 use crate::layer::Layer;
 use crate::steps::base::{self, Target};
@@ -52,6 +52,17 @@ async fn on_file(layer: &Arc<Layer>, ctx: &Context, request: Request) -> Outcome
     let (gfid, fd) = (request.gfid().ok_or(Errno::EINVAL)?, request.fd().unwrap_or(Fd::ANONYMOUS));
     let Some(file) = base::sharded(layer, ctx, gfid, fd).await? else { return layer.child.call(ctx, request).await };
     let target = Target { layer, ctx, file: &file, fd };
+    if request.effect() != Effect::Contents {
+        return on_sharded(target, request).await;
+    }
+    target.drop_capabilities().await?;
+    let reply = on_sharded(target, request).await?;
+    // The change may only just have fetched the base.
+    target.drop_capabilities().await.map(|()| reply)
+}
+
+async fn on_sharded(target: Target<'_>, request: Request) -> Outcome<Reply> {
+    let Target { layer, ctx, .. } = target;
     match request {
         Request::Read(request) => read::read(target, &request).await,
         Request::Seek(request) => seek::seek(target, &request).await,

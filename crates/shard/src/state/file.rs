@@ -92,6 +92,8 @@ pub(crate) struct FileMemory {
     /// The gfids of pieces by their index. An entry may be stale; the request that uses it finds that out.
     pub(super) pieces: BTreeMap<u64, Gfid>,
     pub(crate) opens: usize,
+    /// The base was seen with capabilities, and this client has not removed them since.
+    pub(crate) is_capable: bool,
     pub(crate) owed: Owed,
     /// A timer will pay what is owed.
     pub(crate) is_payment_due: bool,

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use mortar_types::fop::{Fstat, Stat};
-use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Outcome};
+use mortar_types::fop::{Fstat, Removexattr, Stat};
+use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Outcome, keys};
 
 use crate::format::{self, Form};
 use crate::geometry::Geometry;
@@ -43,6 +43,20 @@ impl Target<'_> {
         found.map(|(_, base)| base).ok_or_else(|| Errno::EIO.into())
     }
 
+    /// Removes the capabilities that the base is known to have. A brick's kernel does that only if the base itself changes.
+    pub(crate) async fn drop_capabilities(self) -> Outcome<()> {
+        if !self.file.memory.lock().is_capable {
+            return Ok(());
+        }
+        let removal = Removexattr { gfid: self.file.gfid, name: keys::XATTR_CAPABILITY.into(), xdata: None };
+        match self.layer.child.fop(&as_root(self.ctx), removal).await {
+            Err(failure) if matches!(failure.errno, Errno::ENOTCONN | Errno::EIO) => return Err(failure),
+            // They may be gone already, and so may the file's name. A squashed root cannot remove them.
+            _ => self.file.memory.lock().is_capable = false,
+        }
+        Ok(())
+    }
+
     /// The attributes of the whole file.
     pub(crate) fn whole(self, base: &Base) -> Iatt {
         self.file.memory.lock().whole(base)
@@ -69,6 +83,7 @@ pub(crate) fn learn(layer: &Layer, stat: &Iatt, xdata: Option<&Dict>, sent: Sent
         Form::Sharded { block_bytes, totals } => {
             let (file, base) = (layer.files.sharded(stat.gfid, Geometry(block_bytes)), Base { stat: *stat, totals });
             layer.files.learn(&file, base, sent);
+            file.memory.lock().is_capable |= xdata.is_some_and(|xdata| xdata.contains(keys::XATTR_CAPABILITY));
             return Some((file, base));
         }
         Form::Plain => layer.files.learn_plain(stat.gfid),

@@ -2,9 +2,9 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
-use mortar_types::fop::{Setattr, setattr_valid};
+use mortar_types::fop::{Getxattr, Setattr, Setxattr, setattr_valid};
 use mortar_types::open_flags::O_RDWR;
-use mortar_types::{FopKind, Iatt};
+use mortar_types::{Dict, Errno, FopKind, Iatt, Value, keys};
 
 use crate::volume::{Loss, PIECE, Volume, eventually};
 
@@ -48,4 +48,18 @@ async fn pieces_follow_the_permissions_of_their_file() {
     let (gfid, stat) = (client.put("f", 2).await, Iatt { mode: 0o4700, ..Iatt::default() });
     client.fop(Setattr { gfid, stat, valid: setattr_valid::MODE, xdata: None }).await.unwrap();
     assert_eq!(volume.on_bricks(&format!(".shard/{gfid}.1"))[0].metadata().unwrap().mode(), 0o100_700);
+}
+
+#[tokio::test]
+async fn a_write_to_a_piece_removes_the_capabilities_of_the_file() {
+    let Some(volume) = Volume::new() else { return };
+    let (owner, writer) = (volume.client(), volume.client());
+    let gfid = owner.put("ping", 2).await;
+    let file = writer.open(gfid, O_RDWR).await;
+    let net_raw = [0x0200_0000_u32, 1 << 13, 0, 0, 0].map(u32::to_le_bytes).concat();
+    let dict = Some(Dict::new().with(keys::XATTR_CAPABILITY, Value::ptr(net_raw)));
+    owner.fop(Setxattr { gfid, flags: 0, dict, xdata: None }).await.unwrap();
+    writer.write(file, PIECE, b"x").await.unwrap();
+    let left = owner.fop(Getxattr { gfid, name: Some(keys::XATTR_CAPABILITY.into()), xdata: None }).await;
+    assert_eq!(left.err().map(|failure| failure.errno), Some(Errno::ENODATA));
 }
