@@ -98,14 +98,13 @@ pub(crate) fn stamp(request: &Request, now: Timespec) -> Option<(Timespec, TimeF
     let parent = TimeFlags::PARENT_CTIME.or(TimeFlags::PARENT_MTIME);
     let flags = match (request, request.effect()) {
         (R::Read(_), _) => TimeFlags::ATIME,
-        (R::Fallocate(_) | R::Zerofill(_), _) => TimeFlags::MTIME.or(TimeFlags::ATIME),
         (R::Setattr(Setattr { stat, valid, .. }) | R::Fsetattr(Fsetattr { stat, valid, .. }), _) => {
             return Some(stamp_setattr(stat, *valid, now));
         }
         (_, Effect::Creates) => object.or(TimeFlags::ATIME).or(parent),
         (_, Effect::Links | Effect::Removes | Effect::Renames) => TimeFlags::CTIME.or(parent),
         // This includes OPEN with `O_TRUNC`. GlusterFS's mount never sends that: its kernel truncates with a separate
-        // call.
+        // call. Its FALLOCATE and ZEROFILL leave the change time, so a heal beside them could not notice the new times.
         (_, Effect::Contents) => object,
         (_, Effect::Attributes | Effect::Xattrs) => TimeFlags::CTIME,
         (_, Effect::Reads | Effect::Marks | Effect::Unserved) => return None,
@@ -165,7 +164,11 @@ mod tests {
         assert_eq!(flags(Unlink { parent: gfid, name: name.clone(), flags: 0, xdata: None }), Some(0x19));
         let fd = Fd::ANONYMOUS;
         assert_eq!(flags(Write::new(gfid, fd, 0, name.clone())), Some(3));
-        assert_eq!(flags(Fallocate { gfid, fd, flags: 0, offset: 0, size: 1, xdata: None }), Some(6));
+        assert_eq!(
+            flags(Fallocate { gfid, fd, flags: 0, offset: 0, size: 1, xdata: None }),
+            Some(3),
+            "not as GlusterFS"
+        );
         assert_eq!(flags(Setxattr { gfid, flags: 0, dict: None, xdata: None }), Some(1));
         assert_eq!(flags(Lookup { gfid, parent: gfid, flags: 0, name, xdata }), None);
     }
