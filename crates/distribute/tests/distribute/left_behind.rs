@@ -458,15 +458,16 @@ async fn a_replaced_file_does_not_return_when_the_new_one_is_removed() {
     assert!(interrupted > 0, "no rename has left two files");
 }
 
-/// The client loses either subvolume at each step of the rename, and another one looks up either name first.
+/// The client loses either subvolume at each step of the rename, and another one first lists, or looks up either name.
 #[tokio::test]
 async fn a_rename_over_a_file_on_another_subvolume_is_made_wholly_or_not_at_all() {
     if !can_run() {
         return;
     }
     cov_mark::check!(lookup_removes_the_old_name);
+    cov_mark::check!(listing_finishes_a_rename);
     let volume = Volume::new(2);
-    for case in 0..64 {
+    for case in 0..96 {
         let (client, other, folder) = (volume.client(), volume.client(), format!("d{case}"));
         let dir = client.mkdir(ROOT, &folder).await.unwrap();
         let files = |name: &str| volume.where_is(&format!("{folder}/{name}")).0;
@@ -474,11 +475,13 @@ async fn a_rename_over_a_file_on_another_subvolume_is_made_wholly_or_not_at_all(
             client.put(dir, &name).await;
         }
         let [old, new] = [0, 1].map(|at| many(12).into_iter().find(|name| files(name) == [at]).unwrap());
-        client.connections[usize::from(case & 1 == 1)].cut_after(case / 4);
+        client.connections[usize::from(case & 1 == 1)].cut_after(case / 6);
         let _ = client.rename((dir, &old), (dir, &new)).await;
         client.connections.iter().for_each(|connection| connection.cut());
-        let _ = other.content(dir, if case & 2 == 0 { &old } else { &new }).await;
+        let listed = if case % 3 == 0 { Some(other.list(dir).await) } else { None };
+        let _ = other.content(dir, if case % 3 == 1 { &old } else { &new }).await;
         let is_made = files(&old).is_empty();
+        assert!(listed.is_none_or(|names| names.contains(&old) != is_made), "case {case}");
         assert_eq!(files(&new), [usize::from(!is_made)], "case {case}");
         assert_eq!(other.content(dir, &new).await.unwrap(), if is_made { old } else { new }, "case {case}");
     }

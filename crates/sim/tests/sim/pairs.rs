@@ -71,12 +71,6 @@ fn a_file_is_closed_although_its_caller_or_its_layer_is_gone() {
 }
 
 #[test]
-fn a_listing_does_not_show_the_old_name_of_an_interrupted_rename() {
-    cov_mark::check!(listing_finishes_a_rename);
-    check([2853]);
-}
-
-#[test]
 fn a_directory_with_files_on_a_good_copy_is_not_removed() {
     cov_mark::check!(directory_is_empty_on_some_copies_only);
     check([3078, 3686]);
