@@ -32,7 +32,6 @@ pub(crate) struct Change<'a> {
     pub(crate) request: Request,
     pub(crate) inode: Arc<Inode>,
     pub(crate) fd: Option<Arc<OpenFd>>,
-    /// The file that COPY_FILE_RANGE reads.
     pub(crate) range: Range,
     pub(crate) kind: BurstChange,
     /// `None` for a change that no lead makes, or that does no harm if it is made late.
