@@ -49,9 +49,10 @@ impl Target<'_> {
             return Ok(());
         }
         let removal = Removexattr { gfid: self.file.gfid, name: keys::XATTR_CAPABILITY.into(), xdata: None };
+        // They may be gone already, and so may the file's name. A squashed root cannot remove them.
+        let excused = [Errno::ENODATA, Errno::ENOENT, Errno::ESTALE, Errno::EPERM, Errno::EACCES];
         match self.layer.child.fop(&as_root(self.ctx), removal).await {
-            Err(failure) if matches!(failure.errno, Errno::ENOTCONN | Errno::EIO) => return Err(failure),
-            // They may be gone already, and so may the file's name. A squashed root cannot remove them.
+            Err(failure) if !excused.contains(&failure.errno) => return Err(failure),
             _ => self.file.memory.lock().is_capable = false,
         }
         Ok(())

@@ -59,6 +59,7 @@ async fn a_write_to_a_piece_removes_the_capabilities_of_the_file() {
     let net_raw = [0x0200_0000_u32, 1 << 13, 0, 0, 0].map(u32::to_le_bytes).concat();
     let dict = Some(Dict::new().with(keys::XATTR_CAPABILITY, Value::ptr(net_raw)));
     owner.fop(Setxattr { gfid, flags: 0, dict, xdata: None }).await.unwrap();
+    writer.despite(&[Loss::Before(FopKind::Removexattr)], writer.write(file, PIECE, b"x")).await.unwrap_err();
     writer.write(file, PIECE, b"x").await.unwrap();
     let left = owner.fop(Getxattr { gfid, name: Some(keys::XATTR_CAPABILITY.into()), xdata: None }).await;
     assert_eq!(left.err().map(|failure| failure.errno), Some(Errno::ENODATA));
