@@ -15,6 +15,7 @@ use mortar_types::{ChildSet, Context, Errno, FileType, Gfid, Moment, Outcome, Re
 
 use super::Tries;
 use super::unsynced::Unsynced;
+use super::writers::StoppedWriters;
 use crate::changelogs::Changelogs;
 use crate::inode::Inode;
 use crate::read::copies::Copies;
@@ -24,6 +25,7 @@ use crate::scheme::{Fds, Hold, KeptLocks, OpenFd};
 struct LockedAttributes {
     /// The metadata lock. `None` if the caller already holds it.
     hold: Option<Hold>,
+    writers: Option<StoppedWriters>,
     /// See [`Context::granted_at`].
     granted_at: Option<Moment>,
     kind: FileType,
@@ -57,15 +59,18 @@ impl AttributeChanges {
         self.children.up_quorum()?;
         let _order = inode.attributes.enter(Range::ALL).await;
         let mut tries = Tries::default();
-        let LockedAttributes { hold, granted_at, kind, good, targets, refused, marked, gone: gone_before } = loop {
-            match self.begin(ctx, &inode, fd.as_ref()).await {
+        let begun = loop {
+            match self.begin(ctx, &request, &inode, fd.as_ref()).await {
                 Ok(begun) => break begun,
                 Err(failure) => tries.again(&self.children, failure)?,
             }
         };
+        let LockedAttributes { hold, writers, granted_at, kind, good, targets, refused, marked, gone: gone_before } =
+            begun;
         assert!(marked || targets == self.children.everybody(), "a change that leaves a copy out has a dirty mark");
         let sessions = self.children.disk_sessions();
         let replies = self.fds.send(&Context { granted_at, ..ctx.clone() }, &request, targets, fd.as_ref()).await;
+        drop(writers);
         // The permissions may have changed, so the bricks must check the next open.
         self.fds.drop_spare(inode.gfid);
         if let Some(mtime) = earliest_mtime(&replies) {
@@ -136,15 +141,27 @@ impl AttributeChanges {
     }
 
     /// Locks the inode, marks it where that is needed, and finds the copies that the change goes to.
-    async fn begin(&self, ctx: &Context, inode: &Arc<Inode>, fd: Option<&Arc<OpenFd>>) -> Outcome<LockedAttributes> {
+    async fn begin(
+        &self,
+        ctx: &Context,
+        request: &Request,
+        inode: &Arc<Inode>,
+        fd: Option<&Arc<OpenFd>>,
+    ) -> Outcome<LockedAttributes> {
         let known = self.copies.known_lately(ctx, inode, fd).await?;
         let (kind, mut good) = (known.kind, known.readable.metadata);
         if good.is_empty() {
             return Err(Errno::EIO.into());
         }
+        // A mover has stopped the writers itself, and would wait for its own lock.
+        let writers = match ctx.pid.is_internal() {
+            true => None,
+            false => Box::pin(StoppedWriters::for_request(&self.locks, request, (inode, kind), fd)).await?,
+        };
         let hold = if ctx.has_lock { None } else { Some(self.locks.hold_inode(inode, LockKind::Metadata, fd).await?) };
         let granted_at = Some(Moment::now());
         hold.as_ref().map_or(Ok(()), Hold::check)?;
+        writers.as_ref().map_or(Ok(()), StoppedWriters::check)?;
         let mut targets = hold.as_ref().map_or_else(|| self.children.up(), Hold::valid);
         let mut refused = hold.as_ref().and_then(|hold| hold.grant.refused());
         let marked = !self.is_optimistic || targets != self.children.everybody();
@@ -168,7 +185,19 @@ impl AttributeChanges {
                 .await
                 .and_then(|()| self.children.check_locks(ctx))
             {
-                Ok(()) => return Ok(LockedAttributes { hold, granted_at, kind, good, targets, refused, marked, gone }),
+                Ok(()) => {
+                    return Ok(LockedAttributes {
+                        hold,
+                        writers,
+                        granted_at,
+                        kind,
+                        good,
+                        targets,
+                        refused,
+                        marked,
+                        gone,
+                    });
+                }
                 Err(refusal) => refused = Some(refusal.errno),
             }
         }

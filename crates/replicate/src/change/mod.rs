@@ -10,7 +10,8 @@
 //! * [`stale_stat`]: attributes in the replies of copies that have missed a change of them;
 //! * [`syncs`]: syncs, which report such a loss;
 //! * [`torn`]: appends of which a power cut has left the size and not the contents;
-//! * [`unsynced`]: what a brick may have forgotten when it comes back after a power cut.
+//! * [`unsynced`]: what a brick may have forgotten when it comes back after a power cut;
+//! * [`writers`]: attributes that changes of contents or names touch too.
 
 pub(crate) mod attributes;
 pub(crate) mod confirm;
@@ -23,6 +24,7 @@ mod stale_stat;
 pub(crate) mod syncs;
 pub(crate) mod torn;
 pub(crate) mod unsynced;
+mod writers;
 
 use mortar_set::children::Children;
 use mortar_types::{Errno, Failure, Outcome};

@@ -14,6 +14,7 @@ mod removed;
 mod stale;
 mod stress;
 mod witness;
+mod writers;
 
 use std::sync::Arc;
 use std::time::Duration;
