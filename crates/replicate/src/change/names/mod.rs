@@ -49,8 +49,9 @@ use plan::{NamesInOrder, Plan};
 use run::Changed;
 use undo::Undo;
 
-/// While a change waits this long for its locks, a rebalance may have copied its directories to a new replica set.
-const MAY_GROW_WITHIN: Duration = Duration::from_secs(2);
+/// While a change waits this long for its locks, a rebalance may have copied its directories to a new replica set. It
+/// gives mounts 1.5 s to follow, and a failover takes less.
+const MAY_GROW_WITHIN: Duration = Duration::from_millis(1400);
 
 /// A change that is locked, and marked where that is needed.
 struct LockedNames {
