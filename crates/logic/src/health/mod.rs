@@ -55,9 +55,9 @@ pub struct SeenMember {
 /// The pool's state with all findings, the gravest first.
 pub fn look(observed: &Observation<'_>) -> PoolStatus {
     let mut findings = members::find(observed);
-    findings.extend(disks::find(observed));
-    findings.extend(bricks::find(observed));
-    findings.extend(heal::find(observed));
+    let (disks, heals) = (disks::find(observed), heal::find(observed));
+    let fences = pairs::fences(observed, &[&disks[..], &heals].concat());
+    findings.extend([disks, bricks::find(observed), heals, fences].concat());
     findings.extend(clients::find(observed));
     findings.extend(jobs::find(observed));
     findings.extend(pairs::find(observed));

@@ -1,16 +1,22 @@
 //! Pairs of replicas that do not survive a failure. Without a witness they can end in split-brain. They stop if the
 //! witness has lost its third member, or if the brick that is left is fenced.
 
-use mortar_api::status::Finding;
+use mortar_api::status::{Finding, Severity};
 
 use super::{Observation, Standing, at, faults, finding, remedy};
 use crate::pool::{Volume, fence};
 
 pub(super) fn find(observed: &Observation<'_>) -> Vec<Finding> {
-    observed
-        .started()
-        .flat_map(|volume| fenced(observed, volume).into_iter().chain(no_witness(observed, volume)))
-        .collect()
+    observed.started().filter_map(|volume| no_witness(observed, volume)).collect()
+}
+
+/// The fences that are not `explained` by a finding about a disk or a heal.
+pub(super) fn fences(observed: &Observation<'_>, explained: &[Finding]) -> Vec<Finding> {
+    let is_explained = |volume: &Volume| {
+        let mut causes = explained.iter().filter(|finding| finding.severity > Severity::Note);
+        causes.any(|finding| finding.volume.as_ref().is_none_or(|name| *name == volume.name))
+    };
+    observed.started().filter(|volume| !is_explained(volume)).flat_map(|volume| fenced(observed, volume)).collect()
 }
 
 /// While a brick of the pair is away, the finding about that brick says more.
@@ -77,6 +83,8 @@ mod tests {
     #[test]
     fn a_brick_that_is_back_is_named_until_its_fence_is_lifted() {
         assert_eq!(Pool::replica_2().guarded().fenced(2).found(), ["brick-fenced gfs2:/srv/gfs/brick"]);
+        let split = Pool::replica_2().guarded().fenced(2).told(1, |report| report.heals[0].heal.split_brain = 1);
+        assert_eq!(split.found(), ["split-brain imap0"], "the cause alone");
     }
 
     #[test]
