@@ -17,8 +17,10 @@ use super::{LockAnswer, Locks, caller};
 
 /// After an outage of the network, mounts connect within this time of each other. The first one leaves the others their locks.
 const OTHERS_RETURN_WITHIN: Duration = Duration::from_millis(1500);
-/// A brick learns that a mount has given it up only when the network is back. The mount then reclaims within this time.
+/// A brick learns that a mount has given it up only when the network is back. The mount then connects within this time.
 const RETURNS_WITHIN: Duration = Duration::from_secs(1);
+/// A mount that has connected reclaims within this time. It first waits a second for bricks that are still away.
+const RECLAIMS_WITHIN: Duration = Duration::from_secs(2);
 /// A mount that has been connected for this long has reclaimed its locks, and knows which ones it has lost.
 pub(super) const LEARNS_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -36,6 +38,7 @@ pub(super) struct Applications {
 /// How a mount has connected.
 #[derive(Clone, Copy)]
 pub(super) struct Arrival {
+    mount: MountId,
     at: Instant,
     /// The brick has given one of its locks away, perhaps in an earlier process.
     has_lost_locks: bool,
@@ -66,7 +69,7 @@ impl Locks {
     /// Says which mount a client is, so that it can reclaim its POSIX locks on its next connection.
     pub fn identify(self: &Arc<Self>, client: ClientId, mount: MountId) {
         let has_lost_locks = self.applications.lost.get().is_some_and(|lost| lost.has(mount));
-        self.applications.connected.lock().insert(client, Arrival { at: Instant::now(), has_lost_locks });
+        self.applications.connected.lock().insert(client, Arrival { mount, at: Instant::now(), has_lost_locks });
         for shard in &self.shards {
             shard.lock().table.client_identified(client, mount);
         }
@@ -85,6 +88,11 @@ impl Locks {
         self.applications.connected.lock().get(&client).copied()
     }
 
+    fn latest_arrival(&self, mount: MountId) -> Option<Instant> {
+        let connected = self.applications.connected.lock();
+        connected.values().filter(|arrival| arrival.mount == mount).map(|arrival| arrival.at).max()
+    }
+
     /// Lists the mounts from which a lock on the file has been taken. To be called before a grant is answered.
     async fn list_losers(&self, gfid: Gfid) {
         let Some(lost) = self.applications.lost.get() else { return };
@@ -97,11 +105,15 @@ impl Locks {
     /// Keeps waiters from the POSIX locks of a client that is about to [`Self::disconnect`], in case its mount comes back.
     pub fn hold_for_return(self: &Arc<Self>, client: ClientId) {
         let (locks, stand_in) = (Arc::clone(self), ClientId(!client.0));
+        let mount = self.arrival(client).map(|arrival| arrival.mount);
         for shard in &self.shards {
             self.run(shard, None, |table, now| table.client_lost(client, stand_in, now));
         }
         tokio::spawn(async move {
             tokio::time::sleep(RETURNS_WITHIN).await;
+            if let Some(back) = mount.and_then(|mount| locks.latest_arrival(mount)) {
+                tokio::time::sleep_until(back + RECLAIMS_WITHIN).await;
+            }
             locks.disconnect(stand_in);
         });
     }

@@ -250,17 +250,21 @@ async fn getlk_names_the_holder_and_flush_drops_the_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn a_waiter_gets_a_posix_lock_only_if_its_mount_does_not_come_back_at_once() {
-    for (away_ms, refusal) in [(300, None), (1500, Some(Errno::EAGAIN))] {
+    let lost = Some(Errno::EAGAIN);
+    for (away_ms, silent_ms, refusal) in [(300, 0, None), (300, 1500, None), (300, 2500, lost), (1500, 0, lost)] {
         let (lab, kind) = (lab(), LockType::Write);
         let flock = Flock { kind, whence: 0, start: 0, len: 0, pid: 0, owner: LkOwner::default() };
         let lk = |cmd, xdata| Request::from(Lk { gfid: FILE, fd: Fd(1), cmd, kind, flock: flock.clone(), xdata });
-        [1, 3].into_iter().for_each(|client| lab.locks.identify(ClientId(client), mortar_logic::locks::MountId(7)));
+        let connect = |client| lab.locks.identify(ClientId(client), mortar_logic::locks::MountId(7));
+        connect(1);
         lab.call(1, lk(LockCmd::Set, None)).await.unwrap();
         let waiter = lab.start(2, lk(LockCmd::SetWait, None));
         settle().await;
         lab.locks.hold_for_return(ClientId(1));
         lab.locks.disconnect(ClientId(1));
         tokio::time::sleep(Duration::from_millis(away_ms)).await;
+        connect(3);
+        tokio::time::sleep(Duration::from_millis(silent_ms)).await;
         let reclaim = lk(LockCmd::Set, Some(Dict::new().with(keys::LOCK_RECLAIM, Value::Int(1))));
         assert_eq!(lab.call(3, reclaim).await.err(), refusal);
         tokio::time::sleep(Duration::from_secs(5)).await;

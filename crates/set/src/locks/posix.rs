@@ -23,6 +23,9 @@ use crate::locks::kept::KeptLocks;
 const UNLOCK_ARRIVES_MS: [u64; 4] = [0, 1, 8, 64];
 /// How long a request waits at another child than the first one before it begins again.
 const REQUEUED_AFTER: Duration = Duration::from_secs(1);
+/// How long a lock that one child has granted to another owner stays undecided because of a child that is away. Until then
+/// neither owner can work.
+const DISPUTED_FOR: Duration = Duration::from_secs(10);
 
 pub struct PosixLocks<S: Scheme> {
     pub children: Arc<Children>,
@@ -235,13 +238,17 @@ impl<S: Scheme> PosixCall<'_, S> {
             new: saying(Errno::ENOLCK).or(super::gone(&replies)).filter(|id| children.get(id).abilities().was_filling),
             unbroken: self.ctx.locked_at.map_or(ChildSet::NONE, |moment| children.up_since(moment)),
         };
+        let may_return =
+            |id| children.is_up(id) || children.went_down(id).is_some_and(|at| at.elapsed() < DISPUTED_FOR);
         match answers.judge(children.quorum, children.len()) {
             Ownership::Kept => {}
-            Ownership::Lost => {
+            Ownership::Undecided if answers.taken.is_empty() || answers.away.iter().any(may_return) => {
+                return Err(Errno::ENOTCONN.into());
+            }
+            Ownership::Undecided | Ownership::Lost => {
                 tracing::info!(gfid = %self.request.gfid, ?answers, "too few bricks vouch for a lock");
                 return Err(Errno::ENOLCK.into());
             }
-            Ownership::Undecided => return Err(Errno::ENOTCONN.into()),
         }
         let lacking = children.everybody().minus(answers.vouching).minus(answers.away);
         let mut again = self.set_at(lacking, self.request.kind, &self.request.flock).await;

@@ -144,6 +144,19 @@ async fn a_lost_lock_stops_the_changes_of_its_file_and_its_thread_until_the_unlo
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lock_on_which_two_bricks_disagree_is_lost_if_the_third_stays_away() {
+    let (bricks, one, two) = volume(3).await;
+    one.lock().await.unwrap();
+    let is_reclaim = |request: &Request| request.xdata().is_some_and(|xdata| xdata.contains(keys::LOCK_RECLAIM));
+    bricks[1].set_plan(move |call| if is_reclaim(&call.request) { Fault::Fail(Errno::EAGAIN) } else { Fault::None });
+    bricks[0].set_up(false);
+    pause().await;
+    assert_eq!((one.write().await, two.lock().await), (Err(Errno::ENOTCONN), Err(Errno::EAGAIN)));
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_eq!((one.write().await, two.lock().await), (Err(LOST), Ok(())));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_second_of_two_upgrades_is_a_deadlock_and_keeps_its_read_lock() {
     let (_bricks, one, two) = volume(2).await;
     for reader in [&one, &two] {
