@@ -1,14 +1,17 @@
 //! Lists what is pending on each brick, without taking a lock or changing anything (`glfsheal`).
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 
 use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use mortar_logic::heal::HealVerdict;
 use mortar_types::{ChildSet, Gfid, Pid, SubvolId};
 
 use crate::healable::Judgement;
 use crate::{Calls, Error, Healable, index};
+
+/// Entries that are judged together. Each takes up to sixteen round trips.
+const AT_A_TIME: usize = 16;
 
 /// What one brick's indexes name.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,14 +40,21 @@ pub async fn info(set: &dyn Healable) -> Vec<BrickPending> {
     for (child, brick) in set.children().iter() {
         let gfids = if brick.is_up() { index::all_entries(&session, child).await.ok() } else { None };
         let connected = gfids.is_some();
-        let mut entries = Vec::new();
-        for gfid in gfids.unwrap_or_default() {
-            let known = match judged.entry(gfid) {
-                Entry::Occupied(known) => known.get().clone(),
-                Entry::Vacant(slot) => slot.insert(set.judge(gfid).await).clone(),
+        let (session, known) = (&session, &judged);
+        let describe = move |gfid: Gfid| async move {
+            let judgement = match known.get(&gfid) {
+                Some(judgement) => judgement.clone(),
+                None => set.judge(gfid).await,
             };
-            let Some((verdict, why)) = known else { continue };
-            entries.push(Pending { gfid, path: find_path(&session, child, gfid).await, verdict, why });
+            let path = if judgement.is_some() { find_path(session, child, gfid).await } else { None };
+            (gfid, judgement, path)
+        };
+        let described: Vec<_> =
+            stream::iter(gfids.unwrap_or_default()).map(describe).buffered(AT_A_TIME).collect().await;
+        let mut entries = Vec::new();
+        for (gfid, judgement, path) in described {
+            entries.extend(judgement.clone().map(|(verdict, why)| Pending { gfid, path, verdict, why }));
+            judged.insert(gfid, judgement);
         }
         bricks.push(BrickPending { child, connected, entries });
     }
