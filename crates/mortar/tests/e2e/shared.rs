@@ -29,6 +29,7 @@ const HOSTS: [&str; 2] = ["kolab", "gfs1"];
 /// Programs that share files, each the way it was written for one machine.
 const PROGRAMS: &str = include_str!("shared/programs.py");
 const GROWING: &str = include_str!("shared/growing.py");
+const SLOW_PAGES: &str = include_str!("shared/slow_pages.py");
 
 fn mounted_twice() -> Result<(Lab, [PathBuf; 2])> {
     let lab = cluster::imap0()?;
@@ -79,6 +80,19 @@ fn two_hosts_append_through_descriptors_that_were_not_opened_for_it() {
         appends::follow_each_other(&mounts)?;
         appends::meet(&mounts)
     });
+}
+
+#[test]
+fn the_next_owner_of_a_lock_maps_no_page_that_waits_to_be_dropped() {
+    let wanted = [&needs::LAB[..], &[Need::Program("python3", "python3"), Need::Program("strace", "strace")]];
+    if !needs::met("the_next_owner_of_a_lock_maps_no_page_that_waits_to_be_dropped", &wanted.concat()) {
+        return;
+    }
+    cluster::must(mounted_twice().and_then(|(lab, [_, writer])| {
+        let mount = lab.host(HOSTS[0]).processes().into_iter().find(|(_, words)| words.contains(PLACE));
+        let arguments = format!("{PLACE} {} {}", writer.display(), mount.ok_or_else(|| anyhow!("no mount"))?.0);
+        Script::run(&lab, HOSTS[0], "slow-pages", SLOW_PAGES, &arguments, Duration::from_secs(90)).map(drop)
+    }));
 }
 
 #[test]

@@ -129,7 +129,7 @@ impl Bridge {
             Operation::Setlk { lock, wait } => {
                 let file = known.file(lock.fh)?;
                 self.locks.set(&ctx, &file, lock, wait, interrupted).await?;
-                self.pages.check(&self.volume, file.node);
+                self.pages.check(&self.volume, &known.nodes, file.node).await;
                 Ok(Response::empty())
             }
             Operation::Fallocate { fh, offset, length, mode } => {

@@ -45,7 +45,7 @@ impl Opening<'_> {
             or_close(call, (gfid, fd), cleared).await?;
         }
         let handle = known.open(node, gfid, fd, flags);
-        self.pages.check(call.volume, node);
+        self.pages.check(call.volume, &known.nodes, node).await;
         let mut cache_flags = cache_flags(self.config, known.appends_directly(flags));
         if flags & (O_ACCMODE | O_TRUNC) == 0 {
             self.walker.note_opened(|| known.nodes.parent(node));

@@ -45,8 +45,10 @@ impl Pages {
     }
 
     /// Called when a file is opened or locked. Unless the bricks promise recalls, invalidates the cached attributes, so
-    /// that the kernel fetches them again. If size or mtime has changed, it drops the contents too.
-    pub(super) fn check(&self, volume: &Volume, node: NodeId) {
+    /// that the kernel fetches them again. If size or mtime has changed, it drops the contents too. Waits for
+    /// pages that a recall has left behind, because the kernel asks nothing before it uses a mapped one.
+    pub(super) async fn check(&self, volume: &Volume, nodes: &NodeTable, node: NodeId) {
+        self.finish_dropping(nodes, node).await;
         if !volume.fops.abilities().promises {
             self.forget_attributes(node);
         }
@@ -73,9 +75,12 @@ impl Pages {
             self.drop_pages(node, from..u64::MAX, PAGES_TIMEOUT).await;
         }
         if nodes.has_stale_pages(node, stat) {
-            nodes.drops_pages(node);
+            let _dropping = nodes.drops_pages(node);
             self.drop_pages(node, 0..u64::MAX, PAGES_TIMEOUT).await;
             nodes.dropped_stale_pages(node);
+        } else if stat.is_regular() {
+            // The kernel would not notice the new time if another recall overtakes this answer.
+            self.finish_dropping(nodes, node).await;
         }
         let is_newest = nodes.tell(node, stat, asked);
         let begun = Instant::now();
@@ -100,7 +105,8 @@ impl Pages {
     /// Drops the pages that may have missed a change, because the bricks' promise to recall them has ended. The kernel would
     /// notice that by the file's time, but takes the time in the answer to a SETATTR without comparing it.
     pub(super) async fn drop_unpromised(&self, Inode { node, known, .. }: Inode<'_>) {
-        if known.nodes.drops_pages_older_than(node, known.trust.now().promised / 2) {
+        if known.nodes.age_of_pages(node).is_some_and(|age| age >= known.trust.now().promised / 2) {
+            let _dropping = known.nodes.drops_pages(node);
             self.drop_pages(node, 0..u64::MAX, DIRECT_TIMEOUT).await;
         }
     }
@@ -110,6 +116,13 @@ impl Pages {
     pub(super) async fn drop_appended(&self, nodes: &NodeTable, node: NodeId, offset: u64) {
         if nodes.was_read(node) {
             self.drop_pages(node, offset..u64::MAX, PAGES_TIMEOUT).await;
+        }
+    }
+
+    /// Returns when the pages are gone that another task is about to drop.
+    async fn finish_dropping(&self, nodes: &NodeTable, node: NodeId) {
+        if nodes.is_dropping_pages(node) {
+            self.drop_pages(node, 0..u64::MAX, PAGES_TIMEOUT).await;
         }
     }
 
@@ -128,7 +141,9 @@ impl Pages {
 
     /// Drops all pages of a file, without waiting.
     pub(super) fn drop_all_later(&self, nodes: &NodeTable, node: NodeId) {
-        if let Some(dropping) = nodes.drops_pages_later(node) {
+        if !nodes.is_dropping_pages(node)
+            && let Some(dropping) = nodes.drops_pages(node)
+        {
             self.order_later(&self.idle_threads, move |kernel| {
                 let _dropping = dropping;
                 kernel.invalidate_inode(node.0, 0, 0)

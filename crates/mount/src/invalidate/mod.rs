@@ -6,7 +6,7 @@
 //! kernel may have cached; it caches no names of shared directories
 //! ([`NodeTable::is_shared`](crate::nodes::NodeTable::is_shared)). The notifications run on separate threads, and if a
 //! request of this mount blocks one, the recall is answered without waiting for it. Attributes need no lock, and are
-//! invalidated first.
+//! invalidated first. A request for them, an open and a lock then wait until the pages are dropped.
 
 mod lock_files;
 mod names;
@@ -47,7 +47,7 @@ const LOOK: Duration = Duration::from_millis(1);
 /// A request that changes nothing in a directory may leave it unlocked, so it counts as blocking a step only when the
 /// step takes this long.
 const HELD_AFTER: Duration = Duration::from_millis(5);
-/// After this long, a request in any directory counts as blocking a step. A process that holds the step's directory may
+/// After this long, a request in any directory counts as blocking a name. A process that holds the step's directory may
 /// wait for that request: to remove a directory, the kernel locks both it and its parent. The mount cannot see which
 /// process waits for which, but such a deadlock would last for ever, and invalidating a name hardly ever takes this
 /// long.
@@ -157,12 +157,20 @@ impl UpcallSink for Invalidator {
 struct Step {
     inode: Gfid,
     node: NodeId,
-    name: Option<(Bytes, NameInvalidation)>,
+    target: Target,
+}
+
+enum Target {
+    /// They count as stale while `_dropping` lives.
+    Pages {
+        _dropping: Arc<()>,
+    },
+    Name(Bytes, NameInvalidation),
 }
 
 impl Step {
     fn drop_name(inode: Gfid, node: NodeId, name: Bytes) -> Self {
-        Self { inode, node, name: Some((name, NameInvalidation::Drop)) }
+        Self { inode, node, target: Target::Name(name, NameInvalidation::Drop) }
     }
 }
 
@@ -201,9 +209,9 @@ impl Order {
 
     /// Expires the names of [`NameInvalidation::ExpireTwice`] again after [`TAKEN_WITHIN`], in the background.
     fn repeat_later(&self, device: &Arc<Device>, threads: &Arc<Semaphore>) {
-        let again = |step: &Step| match &step.name {
-            Some((name, NameInvalidation::ExpireTwice)) => {
-                Some(Step { name: Some((name.clone(), NameInvalidation::Expire)), ..*step })
+        let again = |step: &Step| match &step.target {
+            Target::Name(name, NameInvalidation::ExpireTwice) => {
+                Some(Step { target: Target::Name(name.clone(), NameInvalidation::Expire), ..*step })
             }
             _ => None,
         };
@@ -236,8 +244,10 @@ impl Order {
         nodes.recall_listing(node);
         // A negative offset means the attributes alone.
         let is_unknown = device.invalidate_inode(node.0, -1, 0) == Err(Errno::ENOENT);
-        if recalled.flags & (up::SIZE | up::TIMES | Recalled::FORGET) != 0 && nodes.drops_pages(node) {
-            steps.push(Step { inode: recalled.gfid, node, name: None });
+        if recalled.flags & (up::SIZE | up::TIMES | Recalled::FORGET) != 0
+            && let Some(_dropping) = nodes.drops_pages(node)
+        {
+            steps.push(Step { inode: recalled.gfid, node, target: Target::Pages { _dropping } });
         }
         // Mark the directory before reading the missing names: a concurrent lookup either has its name among them, or
         // finds the directory shared.
@@ -247,7 +257,7 @@ impl Order {
             if let Some(told) = nodes.directory_told_at(&place).filter(|_| !missing.contains(&place)) {
                 // A heal or a growth makes the directory on one more brick. One that goes is recalled by itself too.
                 let way = NameInvalidation::of(Doubt::Unwatched, now.saturating_duration_since(told), expires);
-                steps.push(Step { inode: recalled.gfid, node, name: Some((place.name, way)) });
+                steps.push(Step { inode: recalled.gfid, node, target: Target::Name(place.name, way) });
             } else if nodes.believes(&place, now) || missing.contains(&place) {
                 steps.push(Step::drop_name(recalled.gfid, node, place.name));
             }
@@ -274,7 +284,7 @@ impl Order {
         for place in nodes.believed_names(node, now) {
             let (Some(parent), Some(told)) = (nodes.gfid(place.parent), nodes.told_at(&place)) else { continue };
             let way = NameInvalidation::of(doubt, now.saturating_duration_since(told), expires);
-            steps.push(Step { inode: parent, node: place.parent, name: Some((place.name, way)) });
+            steps.push(Step { inode: parent, node: place.parent, target: Target::Name(place.name, way) });
         }
     }
 
@@ -324,10 +334,10 @@ impl Order {
     fn take_steps(&self, device: &Device, at: &AtomicUsize) {
         loop {
             let next = self.taken.fetch_add(1, Ordering::Relaxed);
-            let Some(Step { node, name, .. }) = self.steps.get(next) else { return };
+            let Some(Step { node, target, .. }) = self.steps.get(next) else { return };
             at.store(next, Ordering::Relaxed);
             // The kernel answers ENOENT for what it has already dropped.
-            let Some((name, way)) = name else {
+            let Target::Name(name, way) = target else {
                 let _ = device.invalidate_inode(node.0, 0, 0);
                 continue;
             };
@@ -352,10 +362,11 @@ impl Order {
             if now != step {
                 (step, since) = (now, Instant::now());
             }
-            let Some(Step { inode, .. }) = self.steps.get(step) else { continue };
+            let Some(Step { inode, target, .. }) = self.steps.get(step) else { continue };
             let directories = &bridge.memory().directories;
             let is_held = since.elapsed() >= HELD_AFTER && directories.may_be_held(*inode);
-            let is_held_behind = since.elapsed() >= HELD_BEHIND_AFTER && directories.are_used();
+            let is_name = matches!(target, Target::Name(..));
+            let is_held_behind = is_name && since.elapsed() >= HELD_BEHIND_AFTER && directories.are_used();
             if directories.is_changing(*inode) || is_held || is_held_behind {
                 return;
             }

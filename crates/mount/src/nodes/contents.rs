@@ -81,11 +81,12 @@ impl NodeTable {
             return true;
         }
         node.times.tell(stat, node.cached);
+        let is_stale = node.times.has_stale_pages || node.is_dropping();
         let size = node.size.get_or_insert_with(|| Size::new(stat.size));
         if node.open.is_empty() && !node.was_read {
             size.tell(stat.size, asked, Instant::now());
         }
-        std::mem::replace(&mut stat.size, size.bytes()) == size.bytes() && !node.times.has_stale_pages
+        std::mem::replace(&mut stat.size, size.bytes()) == size.bytes() && !is_stale
     }
 
     /// Runs `work` on the tracked size of a file. `None` if the node is unknown or has no tracked size.
@@ -108,29 +109,24 @@ impl NodeTable {
         }
     }
 
-    /// As [`Self::drops_pages`], but only if some page may be older than `age`.
-    pub(crate) fn drops_pages_older_than(&self, id: NodeId, age: Duration) -> bool {
-        self.table.lock().node(id).is_some_and(|node| node.cached.take_if(|since| since.elapsed() >= age).is_some())
-    }
-
     /// Whether the kernel has ever read pages of the node. It may still have those that it is about to drop.
     pub(crate) fn was_read(&self, id: NodeId) -> bool {
         self.table.lock().node(id).is_some_and(|node| node.was_read)
     }
 
-    /// Records that the node's pages are about to be dropped, and returns whether the kernel may have any. Dropping
-    /// them waits for pages that are being read.
-    pub(crate) fn drops_pages(&self, id: NodeId) -> bool {
-        self.table.lock().node(id).is_some_and(|node| node.cached.take().is_some() || node.is_dropping())
-    }
-
-    /// As [`Self::drops_pages`], but the pages count as cached while the result lives. `None` if such a drop is under way.
-    pub(crate) fn drops_pages_later(&self, id: NodeId) -> Option<Arc<()>> {
+    /// Records that the node's pages are about to be dropped; `None` if the kernel has none. They count as stale while
+    /// the result lives. Dropping them waits for pages that are being read.
+    pub(crate) fn drops_pages(&self, id: NodeId) -> Option<Arc<()>> {
         let mut table = self.table.lock();
-        let node = table.node(id).filter(|node| !node.is_dropping())?;
-        node.cached.take()?;
-        let dropping = Arc::new(());
+        let node = table.node(id)?;
+        let cached = node.cached.take();
+        let dropping = node.dropping.upgrade().or_else(|| cached.map(|_| Arc::new(())))?;
         node.dropping = Arc::downgrade(&dropping);
         Some(dropping)
+    }
+
+    /// Whether the kernel may still have pages that are being dropped.
+    pub(crate) fn is_dropping_pages(&self, id: NodeId) -> bool {
+        self.table.lock().node(id).is_some_and(|node| node.is_dropping())
     }
 }
