@@ -62,6 +62,7 @@ use mortar_types::{
     Abilities, Belief, Context, Errno, Exclusivity, Failure, Fops, Gfid, Outcome, Reply, Request, SubvolId, UpcallSink,
 };
 use parking_lot::Mutex;
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 use tokio::time::Instant;
 
 use change::led::{Caller, RepeatId};
@@ -113,6 +114,8 @@ pub struct Replicate {
     healer: Arc<Healer>,
     upcalls: Arc<Upcalls>,
     dispatch: Arc<Dispatch>,
+    /// Each change holds a read guard; see [`SetLayer::hold_changes`].
+    changes: Arc<RwLock<()>>,
     runtime: tokio::runtime::Handle,
 }
 
@@ -167,7 +170,18 @@ impl Replicate {
         upcalls.subscribe();
         upcalls.connections.begin();
         let (options, dispatch) = (Arc::new(options), Arc::new(dispatch));
-        Arc::new(Self { options, children, inodes, locks, fences, healer, upcalls, dispatch, runtime })
+        Arc::new(Self {
+            options,
+            children,
+            inodes,
+            locks,
+            fences,
+            healer,
+            upcalls,
+            dispatch,
+            changes: Arc::default(),
+            runtime,
+        })
     }
 
     /// Makes the replica sets of a volume known to each other, so that fsync reports what a file has lost before a move.
@@ -196,6 +210,7 @@ impl Replicate {
     }
 
     async fn perform(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+        let _changing = if request.kind().is_change() { Some(self.changes.read().await) } else { None };
         // Children that are still connecting for the first time must not be taken for dead.
         self.upcalls.connections.settled.wait().await;
         self.fences.fence_missing(&request).await?;
@@ -356,6 +371,10 @@ impl SetLayer for Replicate {
             }
         }
         self.dispatch.data.unsynced.accusations_done().await
+    }
+
+    async fn hold_changes(&self) -> OwnedRwLockWriteGuard<()> {
+        Arc::clone(&self.changes).write_owned().await
     }
 
     async fn hand_over(&self) {

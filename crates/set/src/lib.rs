@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use mortar_types::{ChildSet, Fops, Gfid, Outcome, SubvolId};
-use tokio::sync::{OwnedRwLockReadGuard, RwLock};
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use all_children::Replies;
 use locks::kept::{Grant, KeptLock, LockKind};
@@ -71,6 +71,10 @@ pub trait SetLayer: Fops {
     /// Gives back every kept lock and ends the work under it: before unmounting, and whenever nothing may be left on the
     /// bricks. Returns when the bricks have confirmed it or are gone.
     async fn quiesce(&self) -> Quiet;
+
+    /// Waits for the changes under way, and holds back the next ones while the result lives. The timers of layers above
+    /// make changes even when no application does.
+    async fn hold_changes(&self) -> OwnedRwLockWriteGuard<()>;
 
     /// Syncs the changes that only this client would miss after a brick's power cut, because it is about to end.
     async fn hand_over(&self);

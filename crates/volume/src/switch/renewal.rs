@@ -49,6 +49,9 @@ pub(super) async fn renew(graph: &Graph, limits: Limits) -> bool {
     if !is_needed(graph) {
         return true;
     }
+    // A change that skipped a brick now could accuse the only good copy.
+    let holds = join_all(graph.sets().iter().map(|set| set.layer.hold_changes()));
+    let Ok(_holds) = timeout(limits.drain, holds).await else { return false };
     join_all(graph.sets().iter().map(|set| quiesce(set, limits.migrate))).await;
     for brick in graph.bricks().iter().filter(|brick| brick.awaits_keys()) {
         let is_unused = |set: &BrickSet| {
