@@ -390,7 +390,9 @@ impl Unsynced {
 /// The combined reply to an FSYNCDIR. It fails if any child failed, except one that is away or lacks the directory. A
 /// child whose disk has failed counts as away: its process answers until the next health check.
 fn synced_everywhere(mut replies: Replies) -> Outcome<Reply> {
-    const EXCUSED: [Errno; 5] = [Errno::ENOTCONN, Errno::ENOENT, Errno::ESTALE, Errno::EIO, Errno::EROFS];
+    // EBADFD: the directory was not there when the connection began, as on an exchanged disk.
+    const EXCUSED: [Errno; 6] =
+        [Errno::ENOTCONN, Errno::ENOENT, Errno::ESTALE, Errno::EBADFD, Errno::EIO, Errno::EROFS];
     let failed = replies.iter_mut().find_map(|(_, reply)| match reply {
         Some(Err(failure)) if !EXCUSED.contains(&failure.errno) => Some(failure.clone()),
         _ => None,

@@ -611,6 +611,38 @@ async fn a_directory_is_synced_where_it_is() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_directory_is_synced_without_a_brick_that_could_not_open_it_again() {
+    let volume = Volume::new(3);
+    let client = volume.client();
+    let fd = client.fop(Opendir { gfid: Gfid::ROOT, xdata: None }).await.unwrap().fd;
+    client.file("a").await;
+    volume.bricks[2].set_plan(|call| {
+        if call.request.kind() == FopKind::Fsyncdir { Fault::Fail(Errno::EBADFD) } else { Fault::None }
+    });
+    client.fop(Fsyncdir { gfid: Gfid::ROOT, fd, datasync: 0, xdata: None }).await.unwrap();
+    assert_ne!(volume.counters(0, &[], PENDING[2]), "-", "the name may not be on its disk");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_is_held_back_skips_no_brick_that_connects_anew() {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let (file, _) = client.file("a").await;
+    let held = client.layer.hold_changes().await;
+    client.layer.quiesce().await;
+    volume.bricks[0].set_up(false);
+    let reconnects = async {
+        idle().await;
+        volume.bricks[0].set_up(true);
+        idle().await;
+        drop(held);
+    };
+    tokio::join!(client.chmod(file, 0o600), reconnects).0.unwrap();
+    idle().await;
+    volume.assert_clean(&[&["a"]]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_file_that_is_opened_late_is_closed_though_nobody_waited_for_it() {
     let volume = Volume::new(2);
     let client = volume.client();
