@@ -104,14 +104,15 @@ impl Locks {
 
     /// Keeps waiters from the POSIX locks of a client that is about to [`Self::disconnect`], in case its mount comes back.
     pub fn hold_for_return(self: &Arc<Self>, client: ClientId) {
+        // A connection that its successor has ended comes here again when its own task ends.
+        let Some(Arrival { mount, .. }) = self.arrival(client) else { return };
         let (locks, stand_in) = (Arc::clone(self), ClientId(!client.0));
-        let mount = self.arrival(client).map(|arrival| arrival.mount);
         for shard in &self.shards {
             self.run(shard, None, |table, now| table.client_lost(client, stand_in, now));
         }
         tokio::spawn(async move {
             tokio::time::sleep(RETURNS_WITHIN).await;
-            if let Some(back) = mount.and_then(|mount| locks.latest_arrival(mount)) {
+            if let Some(back) = locks.latest_arrival(mount) {
                 tokio::time::sleep_until(back + RECLAIMS_WITHIN).await;
             }
             locks.disconnect(stand_in);

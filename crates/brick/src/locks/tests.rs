@@ -260,8 +260,10 @@ async fn a_waiter_gets_a_posix_lock_only_if_its_mount_does_not_come_back_at_once
         lab.call(1, lk(LockCmd::Set, None)).await.unwrap();
         let waiter = lab.start(2, lk(LockCmd::SetWait, None));
         settle().await;
-        lab.locks.hold_for_return(ClientId(1));
-        lab.locks.disconnect(ClientId(1));
+        for _ended_by in ["its successor", "its own task"] {
+            lab.locks.hold_for_return(ClientId(1));
+            lab.locks.disconnect(ClientId(1));
+        }
         tokio::time::sleep(Duration::from_millis(away_ms)).await;
         connect(3);
         tokio::time::sleep(Duration::from_millis(silent_ms)).await;
