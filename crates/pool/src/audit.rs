@@ -28,6 +28,15 @@ pub(crate) async fn on_behalf_of<T>(actor: String, work: impl Future<Output = T>
     ACTOR.scope(actor, work).await
 }
 
+/// Spawns a task that works on behalf of this task's actor.
+pub(crate) fn spawn<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> tokio::task::JoinHandle<T> {
+    tokio::spawn(on_behalf_of(actor(), work))
+}
+
+fn actor() -> String {
+    ACTOR.try_with(String::clone).unwrap_or_else(|_| "mortard".to_owned())
+}
+
 #[derive(Debug)]
 pub(crate) struct AuditLog {
     node: String,
@@ -52,9 +61,8 @@ impl AuditLog {
 
     /// Records something that the task's actor has done.
     pub(crate) fn record(&self, what: String) {
-        let by = ACTOR.try_with(String::clone).unwrap_or_else(|_| "mortard".to_owned());
         let _alone = self.rate.lock();
-        self.append(&self.changes, by, what, now_ms());
+        self.append(&self.changes, actor(), what, now_ms());
     }
 
     /// Records a command that the pool has agreed on.

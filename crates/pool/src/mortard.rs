@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::admin::VolumeLocks;
 use crate::bricks::ages::Ages;
 use crate::clients::door::WaitingRoom;
 use crate::clients::portmap::Portmap;
@@ -25,6 +26,7 @@ pub(crate) struct Mortard {
     pub heal_connections: Connections,
     pub observer: Observer,
     pub intervals: Intervals,
+    pub volume_locks: VolumeLocks,
 }
 
 impl Mortard {
@@ -54,6 +56,7 @@ impl Mortard {
             heal_connections: Connections::default(),
             observer: Observer::default(),
             intervals: Intervals::default(),
+            volume_locks: VolumeLocks::default(),
         }))
     }
 }

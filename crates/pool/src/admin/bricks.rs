@@ -17,6 +17,7 @@ use super::departure::Departure;
 use super::rebalance::{absent, can_move_files, gathered, let_short_job_end};
 use super::routing::route;
 use super::volume::{changed, settle};
+use super::volume_locks::{Scope, locked};
 use super::{heal, hooks, inspection, status, takeover};
 use crate::bricks::UndoRecord;
 use crate::bricks::mark_empty_bricks::{Accuser, Marking, accuse, fence_empty, mark_dirty};
@@ -29,21 +30,18 @@ const HEAL_DELAY: Duration = Duration::from_secs(2);
 const HEAL_ATTEMPTS: u32 = 15;
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
-    let router = route(router, |mortard, request: api::Add| async move { add(&mortard, request).await });
-    let router =
-        route(router, |mortard, request: api::RemoveStart| async move { remove_start(&mortard, request).await });
-    let router = route(router, |mortard, request: api::RemoveStatus| async move {
+    let router = locked(router, |it: &api::Add| Scope::of(&it.volume, &it.bricks), add);
+    let router = locked(router, |it: &api::RemoveStart| Scope::of(&it.volume, []), remove_start);
+    let router = locked(router, |it: &api::RemoveStop| Scope::of(&it.volume, []), remove_stop);
+    let router = locked(router, |it: &api::RemoveCommit| Scope::of(&it.volume, []), remove_commit);
+    let router = locked(router, |it: &api::Replace| Scope::of(&it.volume, [&it.to]), replace);
+    let router = locked(router, |it: &api::ResetStart| Scope::of(&it.volume, []), reset_start);
+    let router = locked(router, |it: &api::ResetStop| Scope::of(&it.volume, []), reset_stop);
+    let router = locked(router, |it: &api::ResetCommit| Scope::of(&it.volume, [&it.to]), reset_commit);
+    route(router, |mortard, request: api::RemoveStatus| async move {
         let bricks = resolved(&mortard.node, &request.bricks).await?;
         remove_status(&mortard, &request.volume, &bricks).await
-    });
-    let router = route(router, |mortard, request: api::RemoveStop| async move { remove_stop(&mortard, request).await });
-    let router =
-        route(router, |mortard, request: api::RemoveCommit| async move { remove_commit(&mortard, request).await });
-    let router = route(router, |mortard, request: api::Replace| async move { replace(&mortard, request).await });
-    let router = route(router, |mortard, request: api::ResetStart| async move { reset_start(&mortard, request).await });
-    let router =
-        route(router, |mortard, request: api::ResetStop| async move { reset_stop(&mortard.node, request).await });
-    route(router, |mortard, request: api::ResetCommit| async move { reset_commit(&mortard.node, request).await })
+    })
 }
 
 /// Finds the members of bricks that are in a volume already.
@@ -61,7 +59,7 @@ fn checked(node: &Node, state: &PoolConfig, bricks: &[NewBrick], command: &Comma
     check(state, command).map(drop).map_err(|refusal| change_error(node, state, bricks, &refusal))
 }
 
-async fn add(mortard: &Mortard, request: api::Add) -> Result<Changed, Error> {
+async fn add(mortard: Arc<Mortard>, request: api::Add) -> Result<Changed, Error> {
     let node = &mortard.node;
     let view = node.view();
     let Some(before) = view.state.volumes.get(&request.volume) else {
@@ -86,7 +84,7 @@ async fn add(mortard: &Mortard, request: api::Add) -> Result<Changed, Error> {
         _ => Vec::new(),
     };
     if !witnesses.is_empty() {
-        all_are_up(mortard, before).await?;
+        all_are_up(&mortard, before).await?;
     }
     let grows_sets = after.as_ref().is_some_and(|after| after.layout != before.layout);
     let work = BrickSetup::of(&view.state, before.id, request.force, &bricks).joining(grows_sets);
@@ -199,7 +197,7 @@ async fn fill(node: &Arc<Node>, volume: Volume, witnesses: Vec<Accuser>, full: b
     });
 }
 
-async fn remove_start(mortard: &Mortard, request: api::RemoveStart) -> Result<api::Removal, Error> {
+async fn remove_start(mortard: Arc<Mortard>, request: api::RemoveStart) -> Result<api::Removal, Error> {
     let node = &mortard.node;
     let_short_job_end(node, &request.volume).await;
     let view = node.view();
@@ -209,7 +207,7 @@ async fn remove_start(mortard: &Mortard, request: api::RemoveStart) -> Result<ap
     let command = Command::StartRemoval(StartRemoval { volume, bricks: bricks.clone(), replica, task });
     checked(node, &view.state, &bricks, &command)?;
     can_move_files(node)?;
-    can_be_emptied(mortard, &view.state, &request.volume, &bricks).await?;
+    can_be_emptied(&mortard, &view.state, &request.volume, &bricks).await?;
     node.write(command).await?;
     Ok(api::Removal { task: Some(task), warnings: absent(node, &request.volume) })
 }
@@ -251,17 +249,17 @@ async fn remove_status(mortard: &Mortard, name: &str, bricks: &[NewBrick]) -> Re
     Ok(gathered(mortard, volume, task).await)
 }
 
-async fn remove_stop(mortard: &Mortard, request: api::RemoveStop) -> Result<RebalanceReport, Error> {
+async fn remove_stop(mortard: Arc<Mortard>, request: api::RemoveStop) -> Result<RebalanceReport, Error> {
     let node = &mortard.node;
     let view = node.view();
     let bricks = resolved(node, &request.bricks).await?;
     let command = Command::StopRemoval { volume: request.volume.clone(), bricks: bricks.clone() };
     checked(node, &view.state, &bricks, &command)?;
     node.write(command).await?;
-    remove_status(mortard, &request.volume, &bricks).await
+    remove_status(&mortard, &request.volume, &bricks).await
 }
 
-async fn remove_commit(mortard: &Mortard, request: api::RemoveCommit) -> Result<api::Removal, Error> {
+async fn remove_commit(mortard: Arc<Mortard>, request: api::RemoveCommit) -> Result<api::Removal, Error> {
     let node = &mortard.node;
     let view = node.view();
     let bricks = resolved(node, &request.bricks).await?;
@@ -271,7 +269,7 @@ async fn remove_commit(mortard: &Mortard, request: api::RemoveCommit) -> Result<
     let before = Node::find_volume(&view.state, &request.volume)?;
     let task = before.task.as_ref().filter(|task| task.mode == TaskMode::Decommission).map(|task| task.id);
     let departure = Departure { volume: before, bricks: &bricks, accept_loss: request.accept_loss };
-    let mut warnings = if force { departure.hand_on(mortard).await? } else { departure.check_emptied(node).await? };
+    let mut warnings = if force { departure.hand_on(&mortard).await? } else { departure.check_emptied(node).await? };
     let shrunk = volume_after(&view.state, &command, &request.volume).filter(|it| it.layout != before.layout);
     // The leaving bricks may be the only ones whose marks say what a new brick lacks.
     let (is_started, has_run) = (before.state == VolumeState::Started, before.state != VolumeState::Created);
@@ -320,7 +318,7 @@ fn place_of(volume: &Volume, brick: &NewBrick) -> Option<usize> {
     volume.bricks.iter().position(|known| Some(known.node) == brick.node && known.path == brick.path)
 }
 
-async fn replace(mortard: &Mortard, request: api::Replace) -> Result<Changed, Error> {
+async fn replace(mortard: Arc<Mortard>, request: api::Replace) -> Result<Changed, Error> {
     let node = &mortard.node;
     let view = node.view();
     let from = brick_placement::known(node, &view.state, &request.from).await?;
@@ -334,7 +332,7 @@ async fn replace(mortard: &Mortard, request: api::Replace) -> Result<Changed, Er
 
 /// Replaces a brick, and starts the heal that fills the new one.
 pub(super) async fn exchange_for(
-    mortard: &Mortard,
+    mortard: Arc<Mortard>,
     replace: ReplaceBrick,
     accept_loss: bool,
 ) -> Result<Changed, Error> {
@@ -344,7 +342,7 @@ pub(super) async fn exchange_for(
     checked(node, &view.state, to, &command)?;
     let before = Node::find_volume(&view.state, &replace.volume)?;
     let departure = Departure { volume: before, bricks: std::slice::from_ref(&replace.from), accept_loss };
-    departure.hand_on(mortard).await?;
+    departure.hand_on(&mortard).await?;
     let work = BrickSetup::of(&view.state, before.id, replace.force, to).joining(before.layout.heals());
     let made = work.make(node, &view.state).await?;
     let leaving = BrickSetup::of(&view.state, before.id, replace.force, departure.bricks);
@@ -434,7 +432,7 @@ async fn put_in(
     Ok((changed(node.write(command).await?), witnesses))
 }
 
-async fn reset_start(mortard: &Mortard, request: api::ResetStart) -> Result<Changed, Error> {
+async fn reset_start(mortard: Arc<Mortard>, request: api::ResetStart) -> Result<Changed, Error> {
     let node = &mortard.node;
     let view = node.view();
     let brick = brick_placement::known(node, &view.state, &request.brick).await?;
@@ -442,11 +440,12 @@ async fn reset_start(mortard: &Mortard, request: api::ResetStart) -> Result<Chan
     checked(node, &view.state, std::slice::from_ref(&brick), &command)?;
     let volume = Node::find_volume(&view.state, &request.volume)?;
     let departure = Departure { volume, bricks: std::slice::from_ref(&brick), accept_loss: request.accept_loss };
-    departure.hand_on(mortard).await?;
+    departure.hand_on(&mortard).await?;
     Ok(take_out(node, departure, &brick, None).await?.0)
 }
 
-async fn reset_stop(node: &Node, request: api::ResetStop) -> Result<Changed, Error> {
+async fn reset_stop(mortard: Arc<Mortard>, request: api::ResetStop) -> Result<Changed, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let brick = brick_placement::known(node, &view.state, &request.brick).await?;
     let volume = Node::find_volume(&view.state, &request.volume)?;
@@ -470,7 +469,8 @@ async fn reset_stop(node: &Node, request: api::ResetStop) -> Result<Changed, Err
     Ok(answer)
 }
 
-async fn reset_commit(node: &Arc<Node>, request: api::ResetCommit) -> Result<Changed, Error> {
+async fn reset_commit(mortard: Arc<Mortard>, request: api::ResetCommit) -> Result<Changed, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let from = brick_placement::known(node, &view.state, &request.from).await?;
     let to = brick_placement::known(node, &view.state, &request.to).await?;

@@ -12,6 +12,7 @@
 //! | `switch` | a host of GlusterFS asks to come in; this node is given back |
 //! | `volume`, `options`, `takeover` | a volume's life cycle; its options; bricks of an earlier volume |
 //! | `bricks`, `brick_placement` | add, remove, replace, reset; the directories of new bricks on their members |
+//! | `volume_locks` | one such command at a time for each volume |
 //! | `departure`, `inspection` | whether bricks may leave; what their disks hold |
 //! | `brick_maintenance` | clearing locks, rotating logs |
 //! | `heal`, `rebalance` | commands for heald and for rebalances, and their progress |
@@ -48,6 +49,7 @@ mod takeover;
 mod trail;
 mod version;
 mod volume;
+mod volume_locks;
 
 use std::sync::Arc;
 
@@ -57,6 +59,7 @@ pub(crate) use doors::keep_doors;
 pub(crate) use listener::{PeerListener, serve_peers, serve_unix};
 pub(crate) use rotation::keep_keys;
 use routing::REQUEST_BYTES_MAX;
+pub(crate) use volume_locks::VolumeLocks;
 
 use crate::mortard::Mortard;
 
@@ -70,7 +73,7 @@ pub(crate) fn local_router(mortard: Arc<Mortard>) -> Router {
 /// What 24008 serves.
 pub(crate) fn peer_router(mortard: Arc<Mortard>) -> Router {
     let router = internal::routes(join::routes(api_routes(Router::new())));
-    let router = switch::internal_routes(profile::internal_routes(router));
+    let router = volume_locks::internal_routes(switch::internal_routes(profile::internal_routes(router)));
     let router = observe::internal_routes(version::internal_routes(takeover::routes(inspection::routes(router))));
     let router = trail::internal_routes(doors::internal_routes(clients::internal_routes(router)));
     let door = axum::middleware::from_fn_with_state(Arc::clone(&mortard.node), strangers::door);

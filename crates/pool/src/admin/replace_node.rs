@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::brick_placement::{BrickSetup, change_error};
 use super::departure::Departure;
 use super::routing::route;
+use super::volume_locks::{self, Scope};
 use super::{bricks, peer};
 use crate::members::node::Node;
 use crate::mortard::Mortard;
@@ -24,7 +25,7 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     route(router, |mortard, request: ReplaceNode| async move { replace(&mortard, &request).await })
 }
 
-async fn replace(mortard: &Mortard, request: &ReplaceNode) -> Result<ReplacedNode, Error> {
+async fn replace(mortard: &Arc<Mortard>, request: &ReplaceNode) -> Result<ReplacedNode, Error> {
     let node = &mortard.node;
     let view = node.view();
     let lost = lost(node, &view.state, &request.host)?;
@@ -59,8 +60,11 @@ async fn replace(mortard: &Mortard, request: &ReplaceNode) -> Result<ReplacedNod
     all_can_move(node, &moves).await?;
     let mut answer = ReplacedNode { bricks: Vec::new(), warnings: Vec::new() };
     for step in moves {
-        answer.bricks.push(BrickRef { host: step.to.host.clone(), path: step.to.path.clone() });
-        answer.warnings.extend(bricks::exchange_for(mortard, step, request.accept_loss).await?.warnings);
+        let to = BrickRef { host: step.to.host.clone(), path: step.to.path.clone() };
+        let scope = Scope::of(&step.volume, [&to]);
+        let exchange = bricks::exchange_for(Arc::clone(mortard), step, request.accept_loss);
+        answer.warnings.extend(volume_locks::hold(Arc::clone(node), scope, Box::pin(exchange)).await?.warnings);
+        answer.bricks.push(to);
     }
     node.write(Command::RemoveMember { uuid: lost }).await?;
     Ok(answer)

@@ -16,6 +16,7 @@ use super::messages::{Settle, StartCheck};
 use super::rebalance::let_short_job_end;
 use super::routing::route;
 use super::takeover::{self, Takeover};
+use super::volume_locks::{Scope, locked};
 use super::{doors, hooks};
 use crate::bricks::old_marks::Half;
 use crate::clients::getspec;
@@ -31,10 +32,10 @@ use crate::volgen::Trust;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
-    let router = route(router, |mortard, request: api::Create| async move { create(&mortard.node, request).await });
-    let router = route(router, |mortard, request: api::Start| async move { start(&mortard.node, &request).await });
-    let router = route(router, |mortard, request: api::Stop| async move { stop(&mortard.node, &request).await });
-    let router = route(router, |mortard, request: api::Delete| async move { delete(&mortard.node, request).await });
+    let router = locked(router, |it: &api::Create| Scope::of(&it.name, &it.bricks), create);
+    let router = locked(router, |it: &api::Start| Scope::of(&it.name, []), start);
+    let router = locked(router, |it: &api::Stop| Scope::of(&it.name, []), stop);
+    let router = locked(router, |it: &api::Delete| Scope::of(&it.name, []), delete);
     let router = route(router, |mortard, request: api::Info| async move { info(&mortard.node, &request) });
     let router = route(router, |mortard, _: api::Names| async move { Ok(names(&mortard.node)) });
     route(router, |mortard, request: api::GetSpec| async move { get_spec(&mortard.node, &request) })
@@ -61,7 +62,8 @@ const fn api_layout(layout: VolumeLayout) -> api::Layout {
     }
 }
 
-async fn create(node: &Node, request: api::Create) -> Result<api::Changed, Error> {
+async fn create(mortard: Arc<Mortard>, request: api::Create) -> Result<api::Changed, Error> {
+    let node = &mortard.node;
     if matches!(request.layout, api::Layout::Disperse { .. }) {
         let message = "Mortar has no erasure coding: it could neither mount nor heal a dispersed volume. Use 'replica 3', or \
                        'replica 3 arbiter 1', whose third bricks hold names only.";
@@ -161,7 +163,8 @@ pub(super) fn owners(volume: &Volume) -> Vec<Uuid> {
     owners
 }
 
-async fn start(node: &Node, request: &api::Start) -> Result<api::Changed, Error> {
+async fn start(mortard: Arc<Mortard>, request: api::Start) -> Result<api::Changed, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let command = Command::StartVolume { name: request.name.clone(), force: request.force };
     check(&view.state, &command).map_err(|refusal| refusal_error(&refusal))?;
@@ -184,7 +187,7 @@ async fn start(node: &Node, request: &api::Start) -> Result<api::Changed, Error>
             }
         }
     }
-    let starting = started(node, request, volume, command);
+    let starting = started(node, &request, volume, command);
     hooks::around(node, Operation::Start, &request.name, &[], starting).await
 }
 
@@ -267,7 +270,8 @@ async fn settle_with(node: &Node, volume: &Volume, revive: bool) -> Settled {
     settled
 }
 
-async fn stop(node: &Node, request: &api::Stop) -> Result<api::Changed, Error> {
+async fn stop(mortard: Arc<Mortard>, request: api::Stop) -> Result<api::Changed, Error> {
+    let node = &mortard.node;
     if !request.force {
         let_short_job_end(node, &request.name).await;
     }
@@ -284,7 +288,8 @@ async fn stop(node: &Node, request: &api::Stop) -> Result<api::Changed, Error> {
     hooks::around(node, Operation::Stop, &request.name, &[], stopping).await
 }
 
-async fn delete(node: &Node, request: api::Delete) -> Result<api::Changed, Error> {
+async fn delete(mortard: Arc<Mortard>, request: api::Delete) -> Result<api::Changed, Error> {
+    let node = &mortard.node;
     let name = request.name;
     let command = Command::DeleteVolume { name: name.clone() };
     check(&node.view().state, &command).map_err(|refusal| refusal_error(&refusal))?;

@@ -1,5 +1,6 @@
 //! Bricks come and go, and the jobs that move files because of that.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -233,6 +234,46 @@ async fn bricks_are_removed_only_while_they_run() {
     };
     assert!(first.refused(&replace).await.message.starts_with("replace-brick is not permitted on distribute only"));
     assert!(!Path::new(&first.brick("c").path).exists());
+    first.end().await;
+    second.end().await;
+}
+
+/// Makes the next `add-brick` rest for two seconds after it has prepared its bricks. Returns when it has begun to.
+async fn slow_down_next_addition(node: &Node) {
+    let (hooks, met) = (node.options().data_dir.join("hooks/1/add-brick/pre"), node.dir.path().join("met"));
+    std::fs::create_dir_all(&hooks).expect("makes");
+    let script = hooks.join("S10rest");
+    std::fs::write(&script, format!("#!/bin/sh\nmkdir {} && sleep 2\n", met.display())).expect("writes");
+    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).expect("changes");
+    wait_for("the hook", PATIENCE, async || met.exists()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_command_does_not_undo_the_brick_of_one_beside_it() {
+    let (first, second) = two(46, 34660).await;
+    let request = add(vec![second.brick("c")]);
+    let overtaking = async {
+        slow_down_next_addition(&first).await;
+        second.ask(&request).await
+    };
+    let (later, earlier) = tokio::join!(biased; overtaking, first.ask(&request));
+    assert!(earlier.is_ok() != later.is_ok(), "{earlier:?}, {later:?}");
+    let id = rustix::fs::getxattr(second.brick("c").path, "trusted.glusterfs.volume-id", &mut [0_u8; 16]);
+    assert_eq!(id, Ok(16));
+    first.end().await;
+    second.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_has_begun_ends_without_its_caller() {
+    let (first, second) = two(47, 34670).await;
+    let request = add(vec![second.brick("c")]);
+    tokio::select! {
+        biased;
+        () = slow_down_next_addition(&first) => {}
+        answer = first.ask(&request) => panic!("{answer:?} has come before the hook"),
+    }
+    wait_for("the brick", PATIENCE, async || volume(&second).await.bricks.len() == 3).await;
     first.end().await;
     second.end().await;
 }
