@@ -125,12 +125,13 @@ async fn a_heal_does_not_undo_the_times_of_a_change_beside_it() {
             }
             cluster.client.replicate.quiesce().await;
             cluster.up(1);
+            // Setting the modification time would wait for the heal's lock.
             let change = move |top: Arc<dyn Fops>| async move {
                 let files = Files(&top);
                 match healed {
-                    "contents" => files.set_mtime("file", 1000).await.unwrap(),
+                    "contents" => files.set_atime("file", 1000).await.unwrap(),
                     "attributes" => files.fifo("dir/new").await.unwrap(),
-                    _ => files.set_mtime("dir", 1000).await.unwrap(),
+                    _ => files.set_atime("dir", 1000).await.unwrap(),
                 }
             };
             if !heal_meets(&cluster, fops, change).await {

@@ -108,6 +108,10 @@ impl Files<'_> {
         self.setattr(path, stat, setattr_valid::MTIME | setattr_valid::ATIME).await
     }
 
+    pub(crate) async fn set_atime(&self, path: &str, sec: i64) -> Result<()> {
+        self.setattr(path, Iatt { atime: Timespec::new(sec, 5), ..Iatt::default() }, setattr_valid::ATIME).await
+    }
+
     async fn setattr(&self, path: &str, stat: Iatt, valid: i32) -> Result<()> {
         let gfid = self.gfid(path).await?;
         self.call(Setattr { gfid, stat, valid, xdata: None }).await.map(|_| ())

@@ -1,6 +1,7 @@
 //! Changes of attributes: under the kept metadata lock, without a dirty mark while every child takes part.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::informed::PresenceReport;
@@ -20,6 +21,9 @@ use crate::changelogs::Changelogs;
 use crate::inode::Inode;
 use crate::read::copies::Copies;
 use crate::scheme::{Fds, Hold, KeptLocks, OpenFd};
+
+/// How long the first attempt waits for the metadata lock while it keeps writers waiting.
+const WRITERS_STOPPED_FOR: Duration = Duration::from_millis(200);
 
 /// A change that is locked, and marked where that is needed.
 struct LockedAttributes {
@@ -140,6 +144,40 @@ impl AttributeChanges {
         gone.minus(healed)
     }
 
+    /// Stops the writers that the request must not meet, and takes the metadata lock unless the caller has it.
+    async fn lock(
+        &self,
+        ctx: &Context,
+        request: &Request,
+        (inode, kind): (&Arc<Inode>, FileType),
+        fd: Option<&Arc<OpenFd>>,
+    ) -> Outcome<(Option<StoppedWriters>, Option<Hold>)> {
+        if ctx.has_lock {
+            return Ok((None, None));
+        }
+        let mut patience = WRITERS_STOPPED_FOR;
+        loop {
+            // A mover has stopped the writers itself, and would wait for its own lock.
+            let writers = match ctx.pid.is_internal() {
+                true => None,
+                false => StoppedWriters::for_request(&self.locks, request, (inode, kind), fd).await?,
+            };
+            let mut locking = std::pin::pin!(self.locks.hold_inode(inode, LockKind::Metadata, fd));
+            if writers.is_none() {
+                return Ok((None, Some(locking.await?)));
+            }
+            if let Ok(hold) = tokio::time::timeout(patience, &mut locking).await {
+                return Ok((writers, Some(hold?)));
+            }
+            // A removal of the file waits for the first lock, and meanwhile bars the second one from those who come
+            // before this client.
+            cov_mark::hit!(stopped_writers_make_way);
+            drop(writers);
+            drop(locking.await?);
+            patience *= 2;
+        }
+    }
+
     /// Locks the inode, marks it where that is needed, and finds the copies that the change goes to.
     async fn begin(
         &self,
@@ -153,12 +191,7 @@ impl AttributeChanges {
         if good.is_empty() {
             return Err(Errno::EIO.into());
         }
-        // A mover has stopped the writers itself, and would wait for its own lock.
-        let writers = match ctx.pid.is_internal() {
-            true => None,
-            false => Box::pin(StoppedWriters::for_request(&self.locks, request, (inode, kind), fd)).await?,
-        };
-        let hold = if ctx.has_lock { None } else { Some(self.locks.hold_inode(inode, LockKind::Metadata, fd).await?) };
+        let (writers, hold) = Box::pin(self.lock(ctx, request, (inode, kind), fd)).await?;
         let granted_at = Some(Moment::now());
         hold.as_ref().map_or(Ok(()), Hold::check)?;
         writers.as_ref().map_or(Ok(()), StoppedWriters::check)?;

@@ -74,3 +74,21 @@ async fn only_attributes_that_writers_touch_take_their_lock() {
     client.ctx = Context::internal(Pid::REBALANCE);
     assert_eq!(locks_of(&client, set_mtime(file).into()).await, 1, "a mover");
 }
+
+/// The holder of the metadata lock stands for all that may wait for the file's writers, such as a removal.
+#[tokio::test(start_paused = true)]
+async fn writers_go_on_while_the_setter_of_a_time_waits_for_the_metadata_lock() {
+    cov_mark::check!(stopped_writers_make_way);
+    let volume = Volume::new(2);
+    let (writer, setter, holder) = (volume.client(), volume.client(), volume.client());
+    let file = writer.file("f").await;
+    let inode = holder.layer.inodes.get(file.0);
+    let hold = holder.layer.locks.hold_inode(&inode, mortar_set::locks::kept::LockKind::Metadata, None).await.unwrap();
+    let writing = async {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        tokio::time::timeout(Duration::from_secs(1), writer.write(file, 0, "new")).await.expect("in time").unwrap();
+        drop(hold);
+    };
+    tokio::join!(setter.fop(set_mtime(file.0)), writing).0.unwrap();
+    assert!(volume.bricks.iter().all(|brick| brick.at(&["f"]).unwrap().mtime.sec == 7));
+}
