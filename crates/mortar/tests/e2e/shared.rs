@@ -29,6 +29,7 @@ const HOSTS: [&str; 2] = ["kolab", "gfs1"];
 /// Programs that share files, each the way it was written for one machine.
 const PROGRAMS: &str = include_str!("shared/programs.py");
 const GROWING: &str = include_str!("shared/growing.py");
+const ENDS: &str = include_str!("shared/ends.py");
 const SLOW_PAGES: &str = include_str!("shared/slow_pages.py");
 
 fn mounted_twice() -> Result<(Lab, [PathBuf; 2])> {
@@ -92,6 +93,18 @@ fn the_next_owner_of_a_lock_maps_no_page_that_waits_to_be_dropped() {
         let mount = lab.host(HOSTS[0]).processes().into_iter().find(|(_, words)| words.contains(PLACE));
         let arguments = format!("{PLACE} {} {}", writer.display(), mount.ok_or_else(|| anyhow!("no mount"))?.0);
         Script::run(&lab, HOSTS[0], "slow-pages", SLOW_PAGES, &arguments, Duration::from_secs(90)).map(drop)
+    }));
+}
+
+#[test]
+fn the_next_owner_of_a_lock_finds_the_end_of_the_file() {
+    let wanted = [&needs::LAB[..], &[Need::Program("python3", "python3")]];
+    if !needs::met("the_next_owner_of_a_lock_finds_the_end_of_the_file", &wanted.concat()) {
+        return;
+    }
+    cluster::must(mounted_twice().and_then(|(lab, [_, there])| {
+        let arguments = format!("{PLACE} {}", there.display());
+        Script::run(&lab, HOSTS[0], "ends", ENDS, &arguments, Duration::from_secs(180)).map(drop)
     }));
 }
 

@@ -230,7 +230,8 @@ impl Page {
     /// was requested goes without attributes, so that the kernel looks it up.
     fn fill(&mut self, Inode { node, gfid: dir, known }: Inode<'_>, portion: &mut Portion, listed: &mut Listed) {
         let Portion { entries, offset: at, watch, asked, .. } = portion;
-        let look = watch.as_ref().filter(|_| self.plus).map(Watch::look).filter(|look| !look.is_quiet());
+        // While `look` is held, no recall can miss a node that is not in the table yet.
+        let look = watch.as_ref().filter(|_| self.plus).map(Watch::look);
         let left = known.trust.now().after(asked.elapsed());
         while let Some(next) = entries.front() {
             let name = &next.entry.name;
@@ -250,7 +251,8 @@ impl Page {
                 true => {
                     // The kernel counts no lookup for dots and for entries without a node.
                     let bare = matches!(&name[..], b"." | b"..")
-                        || look.as_ref().is_some_and(|look| look.is_stale(dir, name, &next.stat));
+                        || look.as_ref().is_some_and(|look| look.is_stale(dir, name, &next.stat))
+                        || known.nodes.shortened(&next.stat).is_some();
                     let entry = if bare { None } else { known.entry_ahead(node, name, &next.stat, &left).ok() };
                     self.lookups.extend(entry.map(|entry| NodeId(entry.node)));
                     self.body.push_direntplus(self.limit, &entry.unwrap_or_default(), ino, offset, kind, name)

@@ -39,7 +39,9 @@ impl Bridge {
         let thread = Pid(header.pid.cast_signed());
         let gfid = known.nodes.gfid(node).ok_or(Errno::ESTALE);
         let inode = gfid.map(|gfid| Inode { node, gfid, known });
-        let names = || inode.map(|parent| NameOperations { call, parent, directories: &memory.directories });
+        let watch = (makes_inode || matches!(operation, Operation::Link { .. })).then(|| memory.changes.watch());
+        let (directories, watch) = (&memory.directories, watch.as_ref());
+        let names = || inode.map(|parent| NameOperations { call, parent, directories, watch });
         let xattrs = || inode.map(|inode| Xattrs { call, inode, served: Served::from(&self.config) });
         if self.config.by_gfid && by_gfid::is_concerned(known, node, &operation) {
             return by_gfid::perform(call, known, node, &operation).await;

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use mortar_logic::changes::Watch;
 use mortar_types::fop::{Link, Lookup, Mkdir, Mknod, Readlink, Rename, Rmdir, Symlink, Unlink};
 use mortar_types::{Dict, Errno, Gfid, Iatt, Remarks, Value, keys};
 
@@ -32,11 +33,11 @@ pub(super) fn is_led(xdata: Option<&Dict>) -> bool {
     Remarks::of(xdata).is_led
 }
 
-/// The entry of a new inode, with timeouts of zero if no brick will recall it. `xdata`: that of the reply.
-pub(super) fn believed(entry: Entry, xdata: Option<&Dict>) -> Entry {
-    match is_led(xdata) {
-        true => Entry { entry_valid: Validity::default(), attr_valid: Validity::default(), ..entry },
-        false => entry,
+/// The entry, with timeouts of zero unless the kernel may keep it.
+pub(super) fn kept_if(may_keep: bool, entry: Entry) -> Entry {
+    match may_keep {
+        true => entry,
+        false => Entry { entry_valid: Validity::default(), attr_valid: Validity::default(), ..entry },
     }
 }
 
@@ -51,9 +52,23 @@ pub(super) struct NameOperations<'a> {
     pub(super) call: Call<'a>,
     pub(super) parent: Inode<'a>,
     pub(super) directories: &'a Directories,
+    /// Begun before a request that is answered with an entry.
+    pub(super) watch: Option<&'a Watch>,
 }
 
 impl NameOperations<'_> {
+    /// The entry of a new name; counts a lookup. The kernel keeps it only if a brick will recall it, and none has done so
+    /// yet. `xdata`: that of the reply.
+    pub(super) fn entry(self, name: &Bytes, stat: &Iatt, xdata: Option<&Dict>) -> Result<Entry> {
+        let Inode { node, gfid, known } = self.parent;
+        // In such an answer the kernel takes the attributes even if an invalidation has overtaken them.
+        let was_known = known.nodes.find(stat.gfid).is_some();
+        let entry = known.entry(node, name, stat)?;
+        let entry = if was_known { Entry { attr_valid: Validity::default(), ..entry } } else { entry };
+        let is_current = self.watch.is_some_and(|watch| !watch.look().is_stale(gfid, name, stat));
+        Ok(kept_if(is_current && !is_led(xdata), entry))
+    }
+
     /// Caches a directory's attributes after a change, unless some brick may not recall them: a lead made the change,
     /// or the directory is shared. Bricks that had no part in the change report only once that it is shared. `xdata`:
     /// that of the reply.
@@ -100,7 +115,7 @@ impl NameOperations<'_> {
     /// Builds the answer for a newly created name. `parent`: the directory's attributes after the change.
     fn made(self, name: &Bytes, stat: &Iatt, parent: &Iatt, xdata: Option<&Dict>) -> Result<Response> {
         self.learn(self.parent.gfid, parent, xdata);
-        Ok(Response::entry(&believed(self.parent.known.entry(self.parent.node, name, stat)?, xdata)))
+        Ok(Response::entry(&self.entry(name, stat, xdata)?))
     }
 
     pub(super) async fn unlink(self, name: Bytes) -> Result<Response> {

@@ -8,7 +8,7 @@ use mortar_logic::changes::Watch;
 use mortar_types::fop::Lookup;
 use mortar_types::{Errno, Gfid, Iatt, Pid, Value, keys};
 
-use super::entries::checked;
+use super::entries::{checked, kept_if};
 use super::inodes::Inode;
 use super::memory::Memory;
 use super::pages::Pages;
@@ -17,7 +17,7 @@ use super::timeouts::Timeouts;
 use super::volume::Call;
 use super::walk::Walker;
 use crate::caches::shared_names::Sighting;
-use crate::kernel::reply::{Body, Entry, Validity};
+use crate::kernel::reply::{Body, Entry};
 use crate::nodes::NameInDirectory;
 
 /// The caller may have locked the directory of a name that is to be dropped. The name then goes before the call is retried.
@@ -42,12 +42,16 @@ pub(super) async fn lookup(
     };
     let former = |stat: &Iatt| if stat.is_dir() { known.nodes.former_places(stat.gfid, &place) } else { Vec::new() };
     let was_shared = known.nodes.is_shared(node, Instant::now());
+    let watch = memory.changes.watch();
+    // The entry's node is in the table by now, so a later recall finds it.
+    let unless_recalled = |entry, stat: &Iatt| kept_if(!watch.look().is_stale(gfid, &name, stat), entry);
     let remembered = if was_shared { remembered(memory, gfid, &name, known.trust.now()) } else { None };
     if let Some((stat, left)) = remembered.or_else(|| walker.find(call.ctx, gfid, &name))
         && former(&stat).is_empty()
+        && known.nodes.shortened(&stat).is_none()
     {
         return Ok(match check(&stat) {
-            Ok(()) => Response::entry(&known.entry_ahead(node, &name, &stat, &left)?),
+            Ok(()) => Response::entry(&unless_recalled(known.entry_ahead(node, &name, &stat, &left)?, &stat)),
             Err(errno) => Response::failed(errno),
         });
     }
@@ -56,7 +60,7 @@ pub(super) async fn lookup(
         xdata.get_or_insert_default().set(keys::UNCACHED_NAME, Value::Int(1));
     }
     let request = Lookup { gfid: Gfid::NULL, parent: gfid, flags: 0, name: name.clone(), xdata };
-    let (watch, asked) = (memory.changes.watch(), Instant::now());
+    let asked = Instant::now();
     let ticket = was_shared.then(|| memory.shared_names.ask(gfid, &name));
     let outcome = call.ask(request).await;
     if let Some(ticket) = ticket {
@@ -80,13 +84,10 @@ pub(super) async fn lookup(
             if let Err(errno) = checked {
                 return Ok(Response::failed(errno));
             }
-            let entry = known.entry_at(Some(place), &reply.stat, asked)?;
-            let entry = match watch.look().is_stale(gfid, &name, &reply.stat) {
-                // The reply was correct when it was read, but was recalled before it reached the kernel.
-                true => Entry { entry_valid: Validity::default(), attr_valid: Validity::default(), ..entry },
-                false => entry,
-            };
-            Ok(Response::entry(&entry))
+            if let Some(file) = known.nodes.shortened(&reply.stat) {
+                known.nodes.tell(file, &reply.stat, asked);
+            }
+            Ok(Response::entry(&unless_recalled(known.entry_at(Some(place), &reply.stat, asked)?, &reply.stat)))
         }
         Err(Errno::ENOENT) => {
             known.nodes.misses_name(&place, thread);

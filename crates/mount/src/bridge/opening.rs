@@ -10,7 +10,7 @@ use mortar_types::open_flags::{
 use mortar_types::{Along, Errno, Fd, Gfid, Iatt, keys};
 
 use super::config::{Config, DirectIo};
-use super::entries::{NameOperations, believed, checked, is_led};
+use super::entries::{NameOperations, checked, is_led};
 use super::inodes::Inode;
 use super::locking::Locks;
 use super::pages::Pages;
@@ -85,7 +85,7 @@ pub(super) async fn create(
         reply.stat = or_close(call, file, empty(call, file, (flags, open_flags)).await).await.map_err(stale)?;
     }
     names.learn(parent.gfid, &reply.postparent, reply.xdata.as_ref());
-    let entry = believed(known.entry(parent.node, &name, &reply.stat)?, reply.xdata.as_ref());
+    let entry = names.entry(&name, &reply.stat, reply.xdata.as_ref())?;
     let node = NodeId(entry.node);
     let handle = known.open(node, reply.stat.gfid, reply.fd, flags);
     if is_led(reply.xdata.as_ref()) && fresh == Some(reply.stat.gfid) {

@@ -78,8 +78,9 @@ impl Pages {
             let _dropping = nodes.drops_pages(node);
             self.drop_pages(node, 0..u64::MAX, PAGES_TIMEOUT).await;
             nodes.dropped_stale_pages(node);
-        } else if stat.is_regular() {
-            // The kernel would not notice the new time if another recall overtakes this answer.
+        } else if stat.is_regular() && nodes.shortened(stat).is_none() {
+            // The kernel would not notice the new time if another recall overtakes this answer. A drop would make it ignore a
+            // smaller size.
             self.finish_dropping(nodes, node).await;
         }
         let is_newest = nodes.tell(node, stat, asked);
@@ -119,9 +120,10 @@ impl Pages {
         }
     }
 
-    /// Returns when the pages are gone that another task is about to drop.
+    /// Drops the pages that another task is about to drop, in its place.
     async fn finish_dropping(&self, nodes: &NodeTable, node: NodeId) {
         if nodes.is_dropping_pages(node) {
+            let _dropping = nodes.drops_pages(node);
             self.drop_pages(node, 0..u64::MAX, PAGES_TIMEOUT).await;
         }
     }

@@ -153,7 +153,7 @@ impl UpcallSink for Invalidator {
     }
 }
 
-/// An invalidation for which the kernel has to lock an inode: of its pages, or of a name in it.
+/// An invalidation that may have to wait for the kernel, mostly for its lock of an inode.
 struct Step {
     inode: Gfid,
     node: NodeId,
@@ -161,16 +161,53 @@ struct Step {
 }
 
 enum Target {
-    /// They count as stale while `_dropping` lives.
-    Pages {
-        _dropping: Arc<()>,
+    /// Those of an inode that the kernel has dropped, or is about to create from an answer that it has just received.
+    /// The step waits for the inode or its FORGET, but not beyond `until`.
+    Attributes {
+        until: Instant,
     },
+    /// They count as stale until the step takes the result of [`crate::nodes::NodeTable::drops_pages`] out.
+    Pages(Mutex<Option<Arc<()>>>),
     Name(Bytes, NameInvalidation),
 }
 
 impl Step {
     fn drop_name(inode: Gfid, node: NodeId, name: Bytes) -> Self {
         Self { inode, node, target: Target::Name(name, NameInvalidation::Drop) }
+    }
+
+    /// Blocks. The kernel answers ENOENT for what it has already dropped.
+    fn take(&self, device: &Device, bridge: &Bridge) {
+        let (nodes, node) = (bridge.nodes(), self.node);
+        match &self.target {
+            Target::Attributes { until } => {
+                while device.invalidate_inode(node.0, -1, 0) == Err(Errno::ENOENT)
+                    && nodes.gfid(node) == Some(self.inode)
+                    && Instant::now() < *until
+                {
+                    std::thread::sleep(LOOK);
+                }
+            }
+            Target::Pages(dropping) => {
+                let _dropping = dropping.lock().take();
+                // An open or a lock may have done it. Another drop would make the kernel ignore a size on its way.
+                if nodes.is_dropping_pages(node) {
+                    let _ = device.invalidate_inode(node.0, 0, 0);
+                }
+            }
+            Target::Name(name, way) => {
+                let _ = match way {
+                    NameInvalidation::DropUnlessMounted if bridge.memory().submounts.names().contains(&name[..]) => {
+                        return;
+                    }
+                    NameInvalidation::Drop | NameInvalidation::DropUnlessMounted => {
+                        device.invalidate_entry(node.0, name)
+                    }
+                    NameInvalidation::Expire | NameInvalidation::ExpireTwice => device.expire_entry(node.0, name),
+                };
+                nodes.invalidated(node, name);
+            }
+        }
     }
 }
 
@@ -243,11 +280,13 @@ impl Order {
         let Some(node) = nodes.find(recalled.gfid) else { return };
         nodes.recall_listing(node);
         // A negative offset means the attributes alone.
-        let is_unknown = device.invalidate_inode(node.0, -1, 0) == Err(Errno::ENOENT);
+        if device.invalidate_inode(node.0, -1, 0) == Err(Errno::ENOENT) {
+            steps.push(Step { inode: recalled.gfid, node, target: Target::Attributes { until: now + TAKEN_WITHIN } });
+        }
         if recalled.flags & (up::SIZE | up::TIMES | Recalled::FORGET) != 0
-            && let Some(_dropping) = nodes.drops_pages(node)
+            && let Some(dropping) = nodes.drops_pages(node)
         {
-            steps.push(Step { inode: recalled.gfid, node, target: Target::Pages { _dropping } });
+            steps.push(Step { inode: recalled.gfid, node, target: Target::Pages(Mutex::new(Some(dropping))) });
         }
         // Mark the directory before reading the missing names: a concurrent lookup either has its name among them, or
         // finds the directory shared.
@@ -266,15 +305,8 @@ impl Order {
             let missing = missing.names_in(node).into_iter();
             steps.extend(missing.map(|name| Step::drop_name(recalled.gfid, node, name)));
         }
-        let is_directory =
-            || nodes.believed_names(node, now).iter().any(|place| nodes.directory_told_at(place).is_some());
-        // `is_unknown`: the kernel has dropped the node, or is about to create it from an answer that it has just
-        // received. In that case it holds the directory's lock, and dropping the name waits for it.
         let doubt = match recalled.flags {
             flags if flags & up::RENAME != 0 => Doubt::Gone,
-            // A process may be entering the directory, and getcwd(3) fails below a dropped name.
-            flags if is_unknown && expires && is_directory() && flags & up::NLINK == 0 => Doubt::Unwatched,
-            _ if is_unknown => Doubt::Gone,
             flags if flags & up::NLINK != 0 => Doubt::Links,
             flags if flags & (Recalled::FORGET | up::EXPLICIT_LOOKUP) != 0 => Doubt::Unwatched,
             // The kernel judges chmod(2) by the owner that it has cached. Only a lookup refreshes that before.
@@ -334,22 +366,10 @@ impl Order {
     fn take_steps(&self, device: &Device, at: &AtomicUsize) {
         loop {
             let next = self.taken.fetch_add(1, Ordering::Relaxed);
-            let Some(Step { node, target, .. }) = self.steps.get(next) else { return };
+            let Some(step) = self.steps.get(next) else { return };
             at.store(next, Ordering::Relaxed);
-            // The kernel answers ENOENT for what it has already dropped.
-            let Target::Name(name, way) = target else {
-                let _ = device.invalidate_inode(node.0, 0, 0);
-                continue;
-            };
             let Some(bridge) = self.bridge.upgrade() else { return };
-            let _ = match way {
-                NameInvalidation::DropUnlessMounted if bridge.memory().submounts.names().contains(&name[..]) => {
-                    continue;
-                }
-                NameInvalidation::Drop | NameInvalidation::DropUnlessMounted => device.invalidate_entry(node.0, name),
-                NameInvalidation::Expire | NameInvalidation::ExpireTwice => device.expire_entry(node.0, name),
-            };
-            bridge.nodes().invalidated(*node, name);
+            step.take(device, &bridge);
         }
     }
 

@@ -13,7 +13,7 @@ pub(super) const TAKEN_WITHIN: Duration = Duration::from_secs(1);
 /// Why a name is in doubt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Doubt {
-    /// The inode has moved, or the kernel has not yet processed the answer that names it.
+    /// The inode has moved.
     Gone,
     /// The inode has got or lost a name, perhaps this one.
     Links,

@@ -89,6 +89,13 @@ impl NodeTable {
         std::mem::replace(&mut stat.size, size.bytes()) == size.bytes() && !is_stale
     }
 
+    /// The node of a file that is shorter than the kernel believes. No notification lowers the kernel's size, and it
+    /// ignores the answer to a GETATTR if an entry overtakes that. So no entry may repeat the old size, or lseek(2) would
+    /// return it.
+    pub(crate) fn shortened(&self, stat: &Iatt) -> Option<NodeId> {
+        self.find(stat.gfid).filter(|id| self.with_size(*id, |size| stat.size < size.bytes()) == Some(true))
+    }
+
     /// Runs `work` on the tracked size of a file. `None` if the node is unknown or has no tracked size.
     pub(crate) fn with_size<T>(&self, id: NodeId, work: impl FnOnce(&mut Size) -> T) -> Option<T> {
         self.table.lock().node(id)?.size.as_mut().map(work)
@@ -115,12 +122,11 @@ impl NodeTable {
     }
 
     /// Records that the node's pages are about to be dropped; `None` if the kernel has none. They count as stale while
-    /// the result lives. Dropping them waits for pages that are being read.
+    /// the newest result lives. Dropping them waits for pages that are being read.
     pub(crate) fn drops_pages(&self, id: NodeId) -> Option<Arc<()>> {
         let mut table = self.table.lock();
         let node = table.node(id)?;
-        let cached = node.cached.take();
-        let dropping = node.dropping.upgrade().or_else(|| cached.map(|_| Arc::new(())))?;
+        let dropping = (node.cached.take().is_some() || node.is_dropping()).then(|| Arc::new(()))?;
         node.dropping = Arc::downgrade(&dropping);
         Some(dropping)
     }

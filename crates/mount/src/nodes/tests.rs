@@ -37,16 +37,17 @@ fn a_node_lives_until_its_last_lookup_is_forgotten() {
 }
 
 #[test]
-fn pages_count_as_stale_until_the_last_drop_has_ended() {
+fn pages_count_as_stale_until_the_newest_drop_has_ended() {
     let nodes = NodeTable::new(Gfid::ROOT, 0);
     let id = look(&nodes, gfid(7));
     assert!(nodes.drops_pages(id).is_none(), "nothing was read");
     nodes.cached(id);
     let (first, second) = (nodes.drops_pages(id).unwrap(), nodes.drops_pages(id).expect("the first has not ended"));
-    drop(second);
-    assert!(nodes.is_dropping_pages(id));
     drop(first);
+    assert!(nodes.is_dropping_pages(id));
+    drop(nodes.drops_pages(id));
     assert!(!nodes.is_dropping_pages(id) && nodes.drops_pages(id).is_none());
+    drop(second);
 }
 
 #[test]
