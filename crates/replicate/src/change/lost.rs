@@ -60,12 +60,20 @@ pub(super) struct Evidence {
 }
 
 impl Evidence {
-    /// The loss, if some change is on none of the `witnesses`. `next_fd`: see [`Loss::next_fd`].
-    pub(super) fn loss(&self, forgotten: &Forgotten, witnesses: ChildSet, next_fd: Fd) -> Option<Loss> {
+    /// The loss, if some change is on none of the `witnesses`. An arbiter keeps no name, because the heal removes a file
+    /// that no other copy has. `next_fd`: see [`Loss::next_fd`].
+    pub(super) fn loss(
+        &self,
+        forgotten: &Forgotten,
+        (witnesses, arbiters): (ChildSet, ChildSet),
+        next_fd: Fd,
+    ) -> Option<Loss> {
         let is_lost = |lost: &&Lost| !lost.by.is_empty() && lost.kept.and(witnesses).is_empty();
-        let unnamed = [&forgotten.contents, &forgotten.attributes, &forgotten.more_names];
+        let of_name = |lost: &Lost| Lost { kept: lost.kept.minus(arbiters), ..*lost };
+        let unnamed = [&forgotten.contents, &forgotten.attributes, &of_name(&forgotten.more_names)];
         let unnamed: Vec<&Lost> = unnamed.into_iter().filter(is_lost).collect();
-        let named: Vec<_> = forgotten.names.iter().filter(|(_, lost)| is_lost(&lost)).collect();
+        let named = forgotten.names.iter().map(|(name, lost)| (name, of_name(lost)));
+        let named: Vec<_> = named.filter(|(_, lost)| is_lost(&lost)).collect();
         if self.rescue == Rescue::Synced || unnamed.is_empty() && named.is_empty() {
             return None;
         }

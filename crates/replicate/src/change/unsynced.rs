@@ -26,7 +26,7 @@ use mortar_set::children::Children;
 use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap, Value, keys};
 use tokio::time::Instant;
 
-use super::lost::{ANY_INODE, Evidence, Losses, Rescue};
+use super::lost::{ANY_INODE, Evidence, Loss, Losses, Rescue};
 use super::torn::{Grown, Mender};
 use crate::changelogs::Changelogs;
 use crate::scheme::{Fds, OpenFd};
@@ -157,6 +157,11 @@ impl Unsynced {
         changes.forgotten(now, self.children.arbiters)
     }
 
+    fn loss(&self, evidence: &Evidence, forgotten: &Forgotten, witnesses: ChildSet) -> Option<Loss> {
+        let arbiters = self.children.arbiters.unwrap_or(ChildSet::NONE);
+        evidence.loss(forgotten, (witnesses, arbiters), self.fds.next_fd())
+    }
+
     /// See [`Evidence::is_removed`].
     pub(crate) fn note_removed(&self, gfid: Gfid) {
         self.memory.note_removed(gfid);
@@ -204,7 +209,9 @@ impl Unsynced {
         if forgotten.is_nothing() {
             return outcome;
         }
-        if self.accuse_forgetful(gfid, &forgotten, synced).await {
+        if !self.leaves_names_to_arbiter(gfid, &forgotten, synced).await
+            && self.accuse_forgetful(gfid, &forgotten, synced).await
+        {
             let outcome = self.sync_directory(ctx, request, fd, synced).await.1;
             if outcome.is_err() {
                 // The names are on some disks and the accusation may be on none: a power cut would leave unequal copies without a mark.
@@ -223,6 +230,16 @@ impl Unsynced {
         self.doubt_all(gfid, &changes);
         tracing::warn!(%gfid, layer = %self.children.layer, "a directory was synced where not all of its changes are");
         Err(Errno::EIO.into())
+    }
+
+    /// Whether only the arbiter has some of the names among `synced`; see [`Evidence::loss`].
+    async fn leaves_names_to_arbiter(&self, gfid: Gfid, forgotten: &Forgotten, synced: ChildSet) -> bool {
+        let is_arbiters = |kept: ChildSet| !kept.is_empty() && self.children.with_contents(kept).is_empty();
+        let mut names = forgotten.names.iter().map(|(_, lost)| lost).chain([&forgotten.more_names]);
+        match names.find(|lost| !lost.by.is_empty() && is_arbiters(lost.kept)) {
+            Some(lost) => is_arbiters(self.accusers(gfid, synced, *lost, Slot::Entry).await),
+            None => false,
+        }
     }
 
     /// Sends an FSYNCDIR to all in `up`, and returns which ones did it.
@@ -280,7 +297,7 @@ impl Unsynced {
                 evidence.rescue = Rescue::Synced;
             }
         }
-        match evidence.loss(&forgotten, witnesses, self.fds.next_fd()) {
+        match self.loss(&evidence, &forgotten, witnesses) {
             Some(loss) => self.losses.note(gfid, loss),
             None if !forgotten.is_nothing() => self.losses.note_kept(gfid),
             None => {}
@@ -310,7 +327,7 @@ impl Unsynced {
         } else {
             // A copy that has kept some of the changes may lack the accusation, so the heal may follow another one.
             forgotten.keep_nowhere();
-            if let Some(loss) = evidence.loss(&forgotten, witnesses, self.fds.next_fd()) {
+            if let Some(loss) = self.loss(&evidence, &forgotten, witnesses) {
                 cov_mark::hit!(unrecorded_changes_count_as_lost);
                 self.losses.note(gfid, loss);
             }

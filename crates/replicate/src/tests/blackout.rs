@@ -105,6 +105,30 @@ async fn the_sync_of_a_directory_waits_a_while_for_the_only_copy_that_made_a_cha
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_sync_of_a_directory_does_not_vouch_for_a_file_that_only_the_arbiter_has() {
+    for is_back in [true, false] {
+        let volume = Volume::new(3);
+        let client = volume.client_with(|options| options.arbiter_count = 1);
+        volume.bricks[0].set_up(false);
+        client.create(Gfid::ROOT, "made").await.unwrap();
+        client.layer.quiesce().await;
+        volume.bricks[0].set_up(true);
+        idle().await;
+        if is_back {
+            // The loss and the heal are made behind the client's back.
+            for brick in &volume.bricks[1..] {
+                let unlink = Unlink { parent: Gfid::ROOT, name: "made".into(), flags: 0, xdata: None };
+                (brick.connect() as Arc<dyn Fops>).fop(&Context::default(), unlink).await.unwrap();
+            }
+            lose_power(&volume, &[1]).await;
+        } else {
+            volume.bricks[1].set_up(false);
+        }
+        assert_eq!(sync_root(&client).await, Some(if is_back { Errno::EIO } else { Errno::ENOTCONN }));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_loss_is_reported_although_a_later_write_survives_another_power_cut() {
     let volume = Volume::new(3);
     let client = volume.client();
