@@ -87,11 +87,11 @@ groups:
         annotations:
           summary: 'Something waits for its heal, and nothing moves.'
           description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain heal-stalled'
-      - alert: MortarBrickFenced
-        expr: max without (instance, job) (mortar_finding{code="brick-fenced"}) > 0
+      - alert: MortarBrickNeeded
+        expr: max without (instance, job) (mortar_finding{code="brick-needed"}) > 0
         annotations:
-          summary: 'A brick runs again, but may not serve alone yet.'
-          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain brick-fenced'
+          summary: 'A brick must not stop yet, although all bricks of its set run.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain brick-needed'
       - alert: MortarClockSkew
         expr: max without (instance, job) (mortar_finding{code="clock-skew"}) > 0
         annotations:

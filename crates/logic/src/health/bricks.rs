@@ -30,6 +30,35 @@ fn of_volume(observed: &Observation<'_>, volume: &Volume) -> Vec<Finding> {
     findings
 }
 
+/// The bricks whose sets cannot do without them yet, unless a finding about a disk or a heal has `explained` that.
+pub(super) fn needed(observed: &Observation<'_>, explained: &[Finding]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for volume in observed.started() {
+        let (name, mut causes) = (&*volume.name, explained.iter().filter(|it| it.severity > Severity::Note));
+        if causes.any(|finding| finding.volume.as_ref().is_none_or(|of| of == name)) {
+            continue;
+        }
+        let fenced: Vec<&str> = fence::fenced(observed.state, volume).collect();
+        // While a brick of the set is away, the finding about that brick says more.
+        let serves = |brick| observed.standing(volume, brick) == Standing::Serves;
+        for set in volume.sets().filter(|set| set.iter().all(serves)) {
+            let all = ChildSet::all(set.len());
+            let is_needed = |id: SubvolId| {
+                let others = all.minus(ChildSet::only(id));
+                others.iter().any(|other| fenced.contains(&&*set[other.0].brick_id))
+                    || are_doubted(observed, volume, set, others)
+            };
+            findings.extend(all.filter(is_needed).iter().map(|id| at(&set[id.0]).to_string()).map(|brick| Finding {
+                volume: Some(name.to_owned()),
+                effect: Some("If it stops now, applications wait until it is back".to_owned()),
+                remedies: vec![remedy(&["mortar", "volume", "heal", name, "info"], "shows what is left to heal")],
+                ..finding(&faults::BRICK_NEEDED, &brick, format!("Volume {name} cannot do without brick {brick} yet"))
+            }));
+        }
+    }
+    findings
+}
+
 /// The started volumes with bricks on `node`, in two lists: the volumes that work with the bricks known to serve, and
 /// the volumes of which a part does not work.
 pub(super) fn volumes_on<'a>(observed: &'a Observation<'_>, node: Uuid) -> (Vec<&'a str>, Vec<&'a str>) {
@@ -299,6 +328,16 @@ mod tests {
             pool.found().contains(&"write-quorum gfs1:/srv/gfs/brick".to_owned())
         };
         assert_eq!([1, 2, 3].map(is_stopped), [true, false, false]);
+    }
+
+    #[test]
+    fn a_brick_is_needed_while_the_others_are_fenced_or_doubted() {
+        let needed = ["brick-needed gfs1:/srv/gfs/brick"];
+        assert_eq!(Pool::replica_2().guarded().fenced(2).found(), needed);
+        let doubts = |report: &mut NodeReport| report.bricks[0].doubts = vec!["imap0-client-1".to_owned()];
+        assert_eq!(Pool::replica_3().guarded().told(3, doubts).found(), needed);
+        let split = Pool::replica_2().guarded().fenced(2).told(1, |report| report.heals[0].heal.split_brain = 1);
+        assert_eq!(split.found(), ["split-brain imap0"], "the cause alone");
     }
 
     #[test]

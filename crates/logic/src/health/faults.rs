@@ -112,11 +112,9 @@ faults! {
          off for the volume or does not run, or a brick refuses what it is told.\n\
          'mortar volume heal VOLUME info' has a reason for each file. Until it is mended, these files have fewer good copies than you \
          think: do not take the good brick away.";
-    BRICK_FENCED = Warning "brick-fenced", "A brick runs again, but may not serve alone yet.",
-        "Clients have gone on without it, so the witness has fenced it. If the other brick of its pair fails now, applications \
-         wait until that one is back.\n\
-         The fence is lifted about ten seconds after the heal has ended. Do not stop the other brick until then. \
-         'mortar volume heal VOLUME info' shows what is left.";
+    BRICK_NEEDED = Warning "brick-needed", "A brick must not stop yet, although all bricks of its set run.",
+        "The others may not serve without it: the witness has fenced one that was away, or a new one is still being filled.\n\
+         That ends about ten seconds after the heal. 'mortar volume heal VOLUME info' shows what is left.";
     CLOCK_SKEW = Warning "clock-skew", "The clocks of members differ by more than a second.",
         "Times of files come from clocks, and programs such as make, rsync and mail servers compare them. Logs of different hosts cannot \
          be read together either.\n\

@@ -56,8 +56,8 @@ pub struct SeenMember {
 pub fn look(observed: &Observation<'_>) -> PoolStatus {
     let mut findings = members::find(observed);
     let (disks, heals) = (disks::find(observed), heal::find(observed));
-    let fences = pairs::fences(observed, &[&disks[..], &heals].concat());
-    findings.extend([disks, bricks::find(observed), heals, fences].concat());
+    let needed = bricks::needed(observed, &[&disks[..], &heals].concat());
+    findings.extend([disks, bricks::find(observed), heals, needed].concat());
     findings.extend(clients::find(observed));
     findings.extend(jobs::find(observed));
     findings.extend(pairs::find(observed));

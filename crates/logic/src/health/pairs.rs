@@ -1,40 +1,16 @@
-//! Pairs of replicas that do not survive a failure. Without a witness they can end in split-brain. They stop if the
-//! witness has lost its third member, or if the brick that is left is fenced.
+//! Pairs of replicas for which nobody decides: without a witness they can end in split-brain, and with a witness that
+//! has lost its third member they stop.
 
-use mortar_api::status::{Finding, Severity};
+use mortar_api::status::Finding;
 
-use super::{Observation, Standing, at, faults, finding, remedy};
+use super::{Observation, faults, finding, remedy};
 use crate::pool::{Volume, fence};
 
 pub(super) fn find(observed: &Observation<'_>) -> Vec<Finding> {
-    observed.started().filter_map(|volume| no_witness(observed, volume)).collect()
+    observed.started().filter_map(|volume| of_volume(observed, volume)).collect()
 }
 
-/// The fences that are not `explained` by a finding about a disk or a heal.
-pub(super) fn fences(observed: &Observation<'_>, explained: &[Finding]) -> Vec<Finding> {
-    let is_explained = |volume: &Volume| {
-        let mut causes = explained.iter().filter(|finding| finding.severity > Severity::Note);
-        causes.any(|finding| finding.volume.as_ref().is_none_or(|name| *name == volume.name))
-    };
-    observed.started().filter(|volume| !is_explained(volume)).flat_map(|volume| fenced(observed, volume)).collect()
-}
-
-/// While a brick of the pair is away, the finding about that brick says more.
-fn fenced(observed: &Observation<'_>, volume: &Volume) -> Vec<Finding> {
-    let ids: Vec<&str> = fence::fenced(observed.state, volume).collect();
-    let serves = |brick| observed.standing(volume, brick) == Standing::Serves;
-    let serving = volume.bricks.chunks(2).filter(|pair| pair.iter().all(serves)).flatten();
-    let name = &*volume.name;
-    let told = |brick: String| Finding {
-        volume: Some(name.to_owned()),
-        effect: Some("If the other brick of its pair stops, applications wait until that one is back".to_owned()),
-        remedies: vec![remedy(&["mortar", "volume", "heal", name, "info"], "shows what is left to heal")],
-        ..finding(&faults::BRICK_FENCED, &brick, format!("Brick {brick} of volume {name} is fenced until it is healed"))
-    };
-    serving.filter(|brick| ids.contains(&&*brick.brick_id)).map(|brick| told(at(brick).to_string())).collect()
-}
-
-fn no_witness(observed: &Observation<'_>, volume: &Volume) -> Option<Finding> {
+fn of_volume(observed: &Observation<'_>, volume: &Volume) -> Option<Finding> {
     let lacks_member = observed.state.members.len() < fence::MEMBERS_MIN;
     let name = &*volume.name;
     let third = "first: a third member, which needs no brick; the host that mounts the volume can be it";
@@ -78,13 +54,6 @@ mod tests {
         assert_eq!(pool.found(), ["no-witness imap0"]);
         let commands: Vec<String> = pool.findings()[0].remedies.iter().map(|remedy| remedy.command.clone()).collect();
         assert_eq!(commands, ["mortar peer probe HOST"]);
-    }
-
-    #[test]
-    fn a_brick_that_is_back_is_named_until_its_fence_is_lifted() {
-        assert_eq!(Pool::replica_2().guarded().fenced(2).found(), ["brick-fenced gfs2:/srv/gfs/brick"]);
-        let split = Pool::replica_2().guarded().fenced(2).told(1, |report| report.heals[0].heal.split_brain = 1);
-        assert_eq!(split.found(), ["split-brain imap0"], "the cause alone");
     }
 
     #[test]
