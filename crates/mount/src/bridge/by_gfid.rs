@@ -12,10 +12,10 @@ use mortar_types::{Errno, Gfid, Iatt};
 
 use super::attributes;
 use super::callers::is_root;
+use super::entries::kept_if;
 use super::inodes::{Inode, Inodes};
 use super::response::{Response, Result};
 use super::volume::Call;
-use crate::kernel::reply::{Entry, Validity};
 use crate::kernel::request::Operation;
 use crate::nodes::NodeId;
 
@@ -60,7 +60,7 @@ async fn lookup(call: Call<'_>, known: &Inodes, name: &[u8]) -> Result<Response>
     entry(known, &found.map_err(|errno| if errno == Errno::ESTALE { Errno::ENOENT } else { errno })?.stat, asked)
 }
 
-/// An entry whose name the kernel does not cache: no brick would recall it.
+/// An entry that the kernel does not cache: no brick would recall its name.
 fn entry(known: &Inodes, stat: &Iatt, asked: Instant) -> Result<Response> {
-    Ok(Response::entry(&Entry { entry_valid: Validity::default(), ..known.entry_at(None, stat, asked)? }))
+    Ok(Response::entry(&kept_if(false, known.entry_at(None, stat, asked)?)))
 }

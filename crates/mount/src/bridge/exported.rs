@@ -8,6 +8,7 @@ use bytes::Bytes;
 use mortar_types::fop::{Getxattr, Stat};
 use mortar_types::{Errno, Gfid, keys};
 
+use super::entries::kept_if;
 use super::inodes::Inodes;
 use super::response::{Response, Result};
 use super::volume::Call;
@@ -30,7 +31,8 @@ pub(super) async fn lookup(
     }
     let asked = Instant::now();
     let stat = call.ask(Stat { gfid, xdata: None }).await?.stat;
-    Ok(Response::entry(&known.entry_at(None, &stat, asked)?))
+    // A recall may have come before the node was in the table.
+    Ok(Response::entry(&kept_if(false, known.entry_at(None, &stat, asked)?)))
 }
 
 /// The gfid that an xattr holds. Bricks of GlusterFS do not have such xattrs.
