@@ -62,7 +62,7 @@ fn a_copy_that_has_missed_a_move_swallows_no_write() {
 fn no_line_is_appended_by_the_size_of_a_stale_copy() {
     cov_mark::check!(recall_has_overtaken_a_lookup);
     cov_mark::check!(stale_copy_has_gone_during_a_lookup);
-    check(SHARDED_LOG, [0, 13, 24, 59, 12, 17]);
+    check(SHARDED_LOG, [0, 13, 24, 59, 14, 50, 74]);
 }
 
 #[test]

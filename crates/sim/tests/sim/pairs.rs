@@ -2,6 +2,7 @@
 
 use mortar_sim::pair::{draw, draw_with_new_disk};
 use mortar_sim::run::run;
+use mortar_sim::scenario::Setup;
 
 fn check(seeds: impl IntoIterator<Item = u64>) {
     for setup in seeds.into_iter().map(draw) {
@@ -51,7 +52,8 @@ fn a_sync_fails_if_no_copy_could_be_accused_of_a_loss() {
 #[test]
 fn a_rename_waits_for_the_heal_of_two_copies() {
     cov_mark::check!(refused_change_waits_for_a_heal);
-    check([25_700]);
+    let setup = Setup { seed: 288, ..draw(25_700) };
+    assert_eq!(run(&setup).failure, None, "{setup:?}");
 }
 
 #[test]
