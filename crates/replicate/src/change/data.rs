@@ -127,13 +127,16 @@ impl DataChanges {
         }
         let order = inode.ranges.enter(range).await;
         let mut tries = Tries::default();
-        let LockedData { hold, granted_at, targets, refused } = loop {
+        let LockedData { hold, granted_at, mut targets, refused } = loop {
             match self.begin(&inode, fd.as_ref()).await {
                 Ok(begun) => break begun,
                 Err(failure) => tries.again(&self.children, failure)?,
             }
         };
-        let sent_to = if kind == BurstChange::Flush { targets.all } else { self.without_short(&inode, targets) };
+        let sent_to = match kind {
+            BurstChange::Flush => targets.all,
+            _ => self.without_short(&inode, &hold, &mut targets).await.inspect_err(|_| hold.give_back())?,
+        };
         let removed = hold.grant.gone();
         self.changelogs.fences.fence_all_but(sent_to.or(removed)).await.inspect_err(|_| hold.give_back())?;
         self.children.check_locks(ctx)?;
@@ -252,18 +255,28 @@ impl DataChanges {
     /// Returns the targets without the copies that are shorter than others but not accused. Such a copy lost unsynced
     /// data in a power cut, and the client that wrote the data is gone. A change would make the sizes equal and hide
     /// the loss. Left out, the short copies miss this change too, and are healed.
-    fn without_short(&self, inode: &Inode, targets: Targets) -> ChildSet {
+    ///
+    /// If the quorum needs them, they are accused first: a change that only they took would make them the longest.
+    async fn without_short(&self, inode: &Arc<Inode>, hold: &Hold, targets: &mut Targets) -> Outcome<ChildSet> {
         let known = inode.known(self.children.generation());
         // An older lookup may describe a copy that has been healed since.
-        let Some(known) = known.filter(|known| known.learnt.elapsed() < BELIEVED_FOR) else { return targets.all };
-        let short = self.children.with_contents(known.readable.informed.minus(known.readable.data));
-        let whole = targets.all.minus(short);
-        let are_enough = Targets { all: whole, ..targets }.check(self.children.quorum, self.children.len()).is_ok();
-        if whole == targets.all || !are_enough {
-            return targets.all;
+        let Some(known) = known.filter(|known| known.learnt.elapsed() < BELIEVED_FOR) else { return Ok(targets.all) };
+        let short = self.children.with_contents(known.readable.informed.minus(known.readable.data)).and(targets.all);
+        let whole = Targets { all: targets.all.minus(short), ..*targets };
+        if short.is_empty() || whole.all.and(whole.good).is_empty() {
+            return Ok(targets.all);
         }
         inode.forget();
-        whole
+        if whole.check(self.children.quorum, self.children.len()).is_ok() {
+            return Ok(whole.all);
+        }
+        let recorded = self.changelogs.mark(inode.gfid, targets.all, short, Slot::Data, Changelog::CLEAN, None).await;
+        self.changelogs.must_be_recorded(&recorded)?;
+        if self.locks.scheme.flush(inode, &hold.grant, recorded.done, 0).await.is_empty() {
+            return Err(Errno::EIO.into());
+        }
+        targets.good = targets.good.minus(short);
+        Ok(targets.all)
     }
 
     /// Records what the verdict demands before the caller is answered: nothing, a dirty mark that stays, or accusations.

@@ -590,6 +590,23 @@ async fn a_copy_that_a_power_cut_left_shorter_misses_the_next_write_until_it_is_
     assert_eq!(volume.counters(0, &["a"], PENDING[1]), "00000001 00000000 00000000");
 }
 
+#[tokio::test(start_paused = true)]
+async fn short_copies_that_the_quorum_needs_are_accused_even_if_the_long_one_refuses_the_write() {
+    let volume = Volume::new(3);
+    let (gfid, _) = volume.client().file("a").await;
+    let disk = volume.bricks[2].connect() as Arc<dyn Fops>;
+    disk.fop(&Context::default(), Write::new(gfid, Fd::ANONYMOUS, 0, "12345")).await.unwrap();
+    volume.bricks[2]
+        .set_plan(|call| if call.request.kind() == FopKind::Write { Fault::Fail(Errno::ENOSPC) } else { Fault::None });
+    let client = volume.client();
+    client.lookup(Gfid::ROOT, "a").await.unwrap();
+    let file = (gfid, client.open(gfid, 2).await.unwrap());
+    assert_eq!(client.write(file, 5, "678").await.unwrap_err().errno, Errno::ENOSPC);
+    client.layer.quiesce().await;
+    let accusations = PENDING.map(|key| volume.counters(0, &["a"], key).starts_with("00000001"));
+    assert_eq!(accusations, [true, true, false], "the heal does not follow a copy with a hole");
+}
+
 /// No lookup has shown the sizes: the file was open all the time.
 #[tokio::test(start_paused = true)]
 async fn a_copy_that_a_write_finds_shorter_is_accused_before_the_answer() {
