@@ -45,7 +45,7 @@ impl Locks {
 
     /// Performs the CREATE and, if it made a new file, takes the lock and sets the mark. If the lock or the mark fails,
     /// the CREATE still succeeds: the reply then lacks the key [`LOCKED`].
-    async fn create_locked(&self, ctx: &Context, create: Create, mut lock: DataLock) -> Outcome<Reply> {
+    async fn create_locked(&self, ctx: &Context, create: Create, lock: DataLock) -> Outcome<Reply> {
         let asked = create.xdata.as_ref().and_then(|xdata| xdata.get_gfid(GFID_REQ));
         let mut reply = self.pass(ctx, create.into()).await?;
         let Reply::CreateReply(created) = &reply else { return Ok(reply) };
@@ -54,15 +54,20 @@ impl Locks {
         if asked != Some(gfid) || self.set_data_lock(ctx, gfid, &lock, LockType::Write).await.is_err() {
             return Ok(reply);
         }
-        let dict = Some(std::mem::take(&mut lock.additions));
-        let mark = Fxattrop { gfid, fd, op: XattropOp::AddArray, dict, xdata: None };
-        let marked = self.inner.call(ctx, mark.into()).await;
-        if let Err(failure) = &marked {
-            tracing::debug!(%gfid, errno = %failure.errno, "a new file is left unmarked");
-            self.unlock_data(ctx, gfid, &lock).await;
-            return Ok(reply);
+        let mark = Fxattrop { gfid, fd, op: XattropOp::AddArray, dict: Some(lock.additions.clone()), xdata: None };
+        match self.inner.call(ctx, mark.into()).await {
+            // The client takes all copies of a locked file for good ones. But an earlier attempt of this CREATE may have
+            // left accusations. Then the mark stays for the heal.
+            Ok(Reply::DictReply(marked))
+                if marked.dict.as_ref().is_some_and(|sums| were_zero(sums, &lock.additions)) =>
+            {
+                tell(reply.xdata_mut(), true);
+            }
+            marked => {
+                tracing::debug!(%gfid, failure = ?marked.err(), "a created file is left unlocked");
+                self.unlock_data(ctx, gfid, &lock).await;
+            }
         }
-        tell(reply.xdata_mut(), true);
         Ok(reply)
     }
 
@@ -110,6 +115,10 @@ impl Locks {
             tracing::debug!(%gfid, errno = %failure.errno, "no lock to give back");
         }
     }
+}
+
+fn were_zero(sums: &Dict, additions: &Dict) -> bool {
+    additions.iter().all(|(key, _)| sums.get_bytes(key) == additions.get_bytes(key))
 }
 
 fn tell(xdata: &mut Option<Dict>, locked: bool) {

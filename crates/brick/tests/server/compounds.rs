@@ -104,6 +104,19 @@ async fn the_keys_are_not_stored_and_an_old_file_is_not_locked() {
 }
 
 #[tokio::test]
+async fn a_repeated_create_does_not_lock_a_file_that_has_marks() {
+    let Some(directory) = Directory::new("compounds-repeated") else { return };
+    let local = Local::start(&directory.volfile(&[]));
+    let client = Client::mount(local.address, &directory).await;
+    let create = create_locked("a");
+    let file = client.fop(create.clone()).await.unwrap();
+    client.fop(fxattrop(&file, RAISE, keys::UNLOCK_DATA)).await.unwrap();
+    let again = client.fop(create).await.unwrap();
+    assert_eq!((again.stat.gfid, locked(again.xdata.as_ref())), (file.stat.gfid, None));
+    assert_eq!(try_lock(&client, file.stat.gfid).await, Ok(()));
+}
+
+#[tokio::test]
 async fn a_lock_that_is_not_free_leaves_everything_undone() {
     let Some(directory) = Directory::new("compounds-denied") else { return };
     let local = Local::start(&directory.volfile(&[]));
