@@ -13,11 +13,14 @@ pub struct Remarks {
     pub lacks_lock: bool,
     /// On a failure: see [`crate::Context::takes_volfiles`].
     pub is_outdated: bool,
+    /// On LOOKUP: fewer copies than a quorum have shown the name. If its creation has failed, a heal may remove it.
+    pub lacks_quorum: bool,
     /// On FSYNCDIR: names whose removal a power cut may have undone, and which this replica set lacks now.
     pub still_removed: Vec<Bytes>,
 }
 
-static NONE: Remarks = Remarks { is_led: false, lacks_lock: false, is_outdated: false, still_removed: Vec::new() };
+static NONE: Remarks =
+    Remarks { is_led: false, lacks_lock: false, lacks_quorum: false, is_outdated: false, still_removed: Vec::new() };
 
 impl Remarks {
     pub fn of(xdata: Option<&Dict>) -> &Self {

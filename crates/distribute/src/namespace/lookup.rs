@@ -276,7 +276,12 @@ impl Lookups {
         let replies = look_everywhere(ctx, set, request, None).await;
         let mut replies = former_names::without_former_names(ctx, set, (request.parent, &request.name), replies).await;
         if let Some(at) = replaced::left_at(&replies, (parent, name)) {
-            if held.is_some() && Box::pin(interrupted::remove_replaced(&root, dir, name, &replies, at)).await.is_ok() {
+            if replaced::may_be_undone(replies[at.1].as_ref()) {
+                cov_mark::hit!(replaced_file_stays_until_a_quorum_has_the_new_one);
+                (held, replies[at.1]) = (None, Some(Err(Errno::ENOENT.into())));
+            } else if held.is_some()
+                && Box::pin(interrupted::remove_replaced(&root, dir, name, &replies, at)).await.is_ok()
+            {
                 replies = look_everywhere(ctx, set, request, None).await;
             } else {
                 // The link file with the proof must stay as it is.

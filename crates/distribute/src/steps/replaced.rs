@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
 use mortar_types::fop::{LookupReply, Removexattr, Setxattr};
-use mortar_types::{Context, Dict, Errno, Gfid, Outcome, SubvolId, Value};
+use mortar_types::{Context, Dict, Errno, Gfid, Outcome, Remarks, SubvolId, Value};
 
 use crate::state::memory::Name;
 use crate::state::subvols::{Replies, Subvol};
@@ -76,4 +76,10 @@ pub(crate) fn left_at(replies: &Replies<LookupReply>, place: (Gfid, &Bytes)) -> 
     });
     // Two files that have each replaced the other prove nothing.
     proven.next().filter(|first| proven.all(|other| other == *first))
+}
+
+/// Whether a rename has given the file its new name on so few copies that a heal may take it back.
+pub(crate) fn may_be_undone(renamed: Option<&Outcome<LookupReply>>) -> bool {
+    let Some(Ok(LookupReply { xdata, .. })) = renamed else { return false };
+    Remarks::of(xdata.as_ref()).lacks_quorum && Mark::of(xdata.as_ref()).is_some_and(|mark| mark.old.is_some())
 }

@@ -13,7 +13,8 @@ use mortar_set::children::Children;
 use mortar_set::locks::gate::Name;
 use mortar_types::fop::{Lookup, LookupReply, Stat, StatReply};
 use mortar_types::{
-    ChildSet, Context, Dict, Errno, FileType, Gfid, Iatt, Outcome, Pid, Reply, SubvolId, SubvolMap, Value, keys,
+    ChildSet, Context, Dict, Errno, FileType, Gfid, Iatt, Outcome, Pid, Remarks, Reply, SubvolId, SubvolMap, Value,
+    keys,
 };
 
 use tokio::time::Instant;
@@ -183,7 +184,12 @@ impl Lookups {
             LookupDecision::Found { among } => {
                 flaws.lacking =
                     survey.up.filter(|id| among.iter().all(|has| survey.reports[has] != survey.reports[id]));
-                self.answer_from_good_copy(ctx, request, &mut survey, among, judged.suspect, flaws).await
+                let mut reply =
+                    self.answer_from_good_copy(ctx, request, &mut survey, among, judged.suspect, flaws).await?;
+                if named && !self.children.quorum.is_met(survey.up.minus(flaws.lacking), self.children.len()) {
+                    Remarks::of_mut(reply.xdata_mut()).lacks_quorum = true;
+                }
+                Ok(reply)
             }
             LookupDecision::Fail(errno) => {
                 if let Some(parent) = &parent {
