@@ -75,6 +75,7 @@ pub struct Link {
     trace: Trace,
     net: Net,
     ended: AtomicBool,
+    is_dismissed: AtomicBool,
     /// The brick did not find the directory that the client mounts.
     has_missed_folder: AtomicBool,
     /// The volume's gfid of the directory that the client mounts.
@@ -146,6 +147,7 @@ impl Link {
             trace: trace.clone(),
             net: net.clone(),
             ended: AtomicBool::new(false),
+            is_dismissed: AtomicBool::new(false),
             has_missed_folder: AtomicBool::new(false),
             root_gfid: Mutex::new(Gfid::ROOT),
             disk_session: Mutex::new(brick.disk_session()),
@@ -278,6 +280,16 @@ impl Link {
         self.ended.load(Ordering::Relaxed)
     }
 
+    /// No more reconnecting: the brick has left the volume.
+    pub(crate) fn dismiss(self: &Arc<Self>) {
+        self.is_dismissed.store(true, Ordering::Relaxed);
+        self.give_up();
+    }
+
+    pub(crate) fn is_wanted(&self) -> bool {
+        !self.has_ended() && !self.is_dismissed.load(Ordering::Relaxed)
+    }
+
     pub fn has_missed_folder(&self) -> bool {
         self.has_missed_folder.load(Ordering::Relaxed)
     }
@@ -306,7 +318,7 @@ impl Link {
     }
 
     fn connect_later(self: &Arc<Self>, wait_ms: u64) {
-        if self.ended.load(Ordering::Relaxed) || std::mem::replace(&mut self.state.lock().connecting, true) {
+        if !self.is_wanted() || std::mem::replace(&mut self.state.lock().connecting, true) {
             return;
         }
         let link = Arc::clone(self);
@@ -315,7 +327,7 @@ impl Link {
             loop {
                 tokio::time::sleep(Duration::from_millis(wait)).await;
                 link.standstill.end().await;
-                if link.ended.load(Ordering::Relaxed) {
+                if !link.is_wanted() {
                     break;
                 }
                 if !link.is_silent() && link.connect().await {
@@ -325,7 +337,7 @@ impl Link {
             }
             link.state.lock().connecting = false;
             // The connection may have broken again while `connecting` was still set.
-            if !link.state.lock().up && !link.ended.load(Ordering::Relaxed) {
+            if !link.state.lock().up && link.is_wanted() {
                 link.connect_later(50);
             }
         });

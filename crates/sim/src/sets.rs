@@ -421,7 +421,7 @@ impl SetsPlay {
 
     async fn wait_for(&self, links: &[Vec<Arc<Link>>]) -> Result<(), String> {
         for _ in 0..200 {
-            if links.iter().flatten().all(|link| link.session().is_some() || link.has_ended()) {
+            if links.iter().flatten().all(|link| link.session().is_some() || !link.is_wanted()) {
                 return Ok(());
             }
             tokio::time::sleep(Duration::from_millis(100)).await;

@@ -27,6 +27,8 @@ use wiring::Links;
 
 /// The longest delay before a client learns of a new volfile. It ends before a rebalance begins to change layouts.
 const HEARS_MS_MAX: u64 = 900;
+/// As in the daemon.
+const REMOVED_BRICK_SERVES: Duration = Duration::from_secs(2);
 /// These need the machine's clock or name, or are part of [`crate::kernel`].
 const TURNED_OFF: [&str; 4] =
     ["features.ctime", "cluster.choose-local", "performance.quick-read", "performance.open-behind"];
@@ -36,6 +38,10 @@ pub(crate) struct ManagedVolume {
     pool: Arc<Pool>,
     /// The clients' volfile.
     volfile: watch::Sender<Arc<str>>,
+}
+
+fn sets_in(volfile: &str) -> usize {
+    volfile.matches("type cluster/replicate").count()
 }
 
 impl ManagedVolume {
@@ -61,13 +67,14 @@ impl ManagedVolume {
         let (hear, heard) = watch::channel(Arc::clone(&newest.borrow()));
         let switch = Switch::new(self.graph(&newest.borrow(), client, links), Limits::default(), heal_on_access);
         let following = Arc::clone(&switch);
+        tokio::spawn(self.stop_removed_bricks(&switch, links));
         tokio::spawn(async move {
             let fetch = || async { hear.send(Arc::clone(&newest.borrow())).is_ok() };
             let listen = async {
                 while announced.changed().await.is_ok() {
-                    // A daemon stops the bricks that are removed. Here they run on, so no client may go on using them.
+                    // A client hears of a removal at once, long before the bricks stop.
                     let used = following.graph().sets().len();
-                    let shrunk = announced.wait_for(|text| text.matches("type cluster/replicate").count() < used);
+                    let shrunk = announced.wait_for(|text| sets_in(text) < used);
                     drop(tokio::time::timeout(Duration::from_millis(rng.below(HEARS_MS_MAX)), shrunk).await);
                     fetch().await;
                 }
@@ -75,6 +82,24 @@ impl ManagedVolume {
             futures::join!(listen, following.follow_texts(heard, fetch));
         });
         switch
+    }
+
+    /// A daemon stops the bricks that are removed. Here they run on, and only a client that still uses them loses them.
+    fn stop_removed_bricks(&self, switch: &Arc<Switch>, links: &[Arc<Link>]) -> impl Future<Output = ()> + use<> {
+        let (mut announced, switch) = (self.volfile.subscribe(), Arc::clone(switch));
+        let second_set = links[self.scenario.bricks()..].to_vec();
+        async move {
+            for sets in [2, 1] {
+                if announced.wait_for(|text| sets_in(text) == sets).await.is_err() {
+                    return;
+                }
+            }
+            tokio::time::sleep(REMOVED_BRICK_SERVES).await;
+            if switch.graph().sets().len() > 1 {
+                cov_mark::hit!(client_outlasts_removed_bricks);
+                second_set.iter().for_each(Link::dismiss);
+            }
+        }
     }
 
     fn graph(&self, text: &str, client: usize, links: &[Arc<Link>]) -> Graph {

@@ -328,3 +328,15 @@ fn the_promises_hold_when_a_mover_dies() {
 fn a_blackout_that_takes_the_client_too_leaves_no_xattr_on_only_some_copies() {
     check([6_110_237, 7_001_872]);
 }
+
+#[test]
+fn a_stalled_client_brings_no_directory_back_from_removed_bricks() {
+    cov_mark::check!(client_outlasts_removed_bricks);
+    check([10_000_179]);
+}
+
+#[test]
+fn a_lookup_finishes_no_rename_that_a_heal_may_undo() {
+    cov_mark::check!(replaced_file_stays_until_a_quorum_has_the_new_one);
+    check([10_002_832]);
+}
