@@ -1,5 +1,6 @@
 //! Hands each operation to the function that performs it, with only the parts of the bridge that it needs.
 
+use mortar_types::fop::LockType;
 use mortar_types::open_flags::O_DIRECT;
 use mortar_types::{Errno, Pid, TraceId};
 
@@ -132,6 +133,9 @@ impl Bridge {
                 let file = known.file(lock.fh)?;
                 self.locks.set(&ctx, &file, lock, wait, interrupted).await?;
                 self.pages.check(&self.volume, &known.nodes, file.node).await;
+                if lock.kind != LockType::Unlock.raw() {
+                    Box::pin(self.pages.catch_up(call, inode?, &file)).await;
+                }
                 Ok(Response::empty())
             }
             Operation::Fallocate { fh, offset, length, mode } => {

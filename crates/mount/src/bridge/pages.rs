@@ -8,10 +8,10 @@ use mortar_types::{Errno, Iatt, Pid};
 use tokio::sync::Semaphore;
 
 use super::inodes::Inode;
-use super::volume::Volume;
+use super::volume::{Call, Volume};
 use crate::caches::late_names::Forgetting;
 use crate::kernel::device::Device;
-use crate::nodes::{NameInDirectory, NodeId, NodeTable};
+use crate::nodes::{FileHandle, NameInDirectory, NodeId, NodeTable};
 
 /// The longest wait for dropping pages after a direct write. The kernel makes pages wait for a write that it could not
 /// do entirely as direct I/O, and that may be the very write that is waiting here.
@@ -67,8 +67,10 @@ impl Pages {
     ) -> bool {
         let (node, nodes, bytes) = (inode.node, &inode.known.nodes, stat.size);
         let is_in_use = inode.any_open().is_some() || nodes.was_read(node);
+        let is_shortened = nodes.shortened(stat).is_some();
         // A kernel with a write-back cache ignores the sizes in answers.
-        let before = nodes.with_size(node, |size| size.bytes()).filter(|_| is_in_use && !inode.known.writes_back);
+        let may_grow = is_in_use && !is_shortened && !inode.known.writes_back;
+        let before = nodes.with_size(node, |size| size.bytes()).filter(|_| may_grow);
         if let Some(before) = before.filter(|before| *before < bytes) {
             // Other clients may have written anywhere in the file.
             let from = if is_written { before } else { 0 };
@@ -78,21 +80,46 @@ impl Pages {
             let _dropping = nodes.drops_pages(node);
             self.drop_pages(node, 0..u64::MAX, PAGES_TIMEOUT).await;
             nodes.dropped_stale_pages(node);
-        } else if stat.is_regular() && nodes.shortened(stat).is_none() {
+        } else if stat.is_regular() && !is_shortened {
             // The kernel would not notice the new time if another recall overtakes this answer. A drop would make it ignore a
             // smaller size.
             self.finish_dropping(nodes, node).await;
         }
         let is_newest = nodes.tell(node, stat, asked);
-        let begun = Instant::now();
-        if before.is_some() && nodes.with_size(node, |size| size.must_lengthen(bytes, thread)) == Some(true) {
-            self.wait_for(PAGES_TIMEOUT, move |kernel| kernel.lengthen(node.0, bytes)).await;
-            nodes.with_size(node, |size| size.lengthened(bytes, begun));
+        if before.is_some() {
+            self.lengthen(nodes, node, bytes, thread).await;
         }
-        if !is_newest {
+        if is_newest {
+            nodes.with_size(node, |size| size.answered(asked, Instant::now()));
+        } else {
             self.forget_attributes(node);
         }
         is_newest
+    }
+
+    /// Raises the kernel's size for a lock's new owner. The kernel asks for no attributes before it uses a mapping or
+    /// appends, so the owner would get SIGBUS or a wrong position.
+    pub(super) async fn catch_up(&self, call: Call<'_>, Inode { node, known, .. }: Inode<'_>, file: &FileHandle) {
+        let (nodes, asked, promised) = (&known.nodes, Instant::now(), known.trust.now().promised / 2);
+        if known.writes_back || nodes.with_size(node, |size| size.is_current(promised, asked)) != Some(false) {
+            return;
+        }
+        // The lock is granted, so the caller must not get an error.
+        let Ok(stat) = call.fstat(file.gfid, file.fd).await else { return };
+        if nodes.with_size(node, |size| size.bytes() < stat.size) == Some(true) {
+            self.drop_pages(node, 0..u64::MAX, PAGES_TIMEOUT).await;
+        }
+        if nodes.tell(node, &stat, asked) {
+            self.lengthen(nodes, node, stat.size, call.ctx.pid).await;
+        }
+    }
+
+    async fn lengthen(&self, nodes: &NodeTable, node: NodeId, bytes: u64, thread: Pid) {
+        let begun = Instant::now();
+        if nodes.with_size(node, |size| size.must_lengthen(bytes, thread)) == Some(true) {
+            self.wait_for(PAGES_TIMEOUT, move |kernel| kernel.lengthen(node.0, bytes)).await;
+            nodes.with_size(node, |size| size.lengthened(bytes, begun));
+        }
     }
 
     /// Drops the cached pages of a direct write, before it is answered. Pages that other processes read meanwhile may

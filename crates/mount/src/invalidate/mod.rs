@@ -279,6 +279,7 @@ impl Order {
         let (nodes, missing, now) = (bridge.nodes(), &bridge.memory().missing, Instant::now());
         let Some(node) = nodes.find(recalled.gfid) else { return };
         nodes.recall_listing(node);
+        nodes.with_size(node, |size| size.recall(now));
         // A negative offset means the attributes alone.
         if device.invalidate_inode(node.0, -1, 0) == Err(Errno::ENOENT) {
             steps.push(Step { inode: recalled.gfid, node, target: Target::Attributes { until: now + TAKEN_WITHIN } });

@@ -89,11 +89,12 @@ impl NodeTable {
         std::mem::replace(&mut stat.size, size.bytes()) == size.bytes() && !is_stale
     }
 
-    /// The node of a file that is shorter than the kernel believes. No notification lowers the kernel's size, and it
+    /// The node of a file that may be shorter than the kernel believes. No notification lowers the kernel's size, and it
     /// ignores the answer to a GETATTR if an entry overtakes that. So no entry may repeat the old size, or lseek(2) would
     /// return it.
     pub(crate) fn shortened(&self, stat: &Iatt) -> Option<NodeId> {
-        self.find(stat.gfid).filter(|id| self.with_size(*id, |size| stat.size < size.bytes()) == Some(true))
+        self.find(stat.gfid)
+            .filter(|id| self.with_size(*id, |size| size.may_exceed(stat.size, Instant::now())) == Some(true))
     }
 
     /// Runs `work` on the tracked size of a file. `None` if the node is unknown or has no tracked size.

@@ -5,11 +5,18 @@
 //! thread runs again. A caller that sees a larger size than the kernel has cached cannot read the extra bytes, and gets
 //! SIGBUS if it has mapped them. [`Size`] says when the kernel's size has to be raised first, and which answers it must
 //! not cache because newer ones have overtaken them.
+//!
+//! Only an answer lowers the kernel's size, and every notification makes it ignore the answers in flight. So a file
+//! that another host has truncated gets no avoidable notification until an answer has surely been taken. Otherwise
+//! lseek(2) would return the old end.
 
 use std::cmp::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use mortar_types::Pid;
+
+/// The kernel has taken an answer if no recall came for this long before and after it.
+const UNDISTURBED_FOR: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Size {
@@ -17,6 +24,13 @@ pub(crate) struct Size {
     bytes: u64,
     /// How many bytes the kernel certainly lets applications read. Never above `bytes`.
     readable: u64,
+    /// A larger size than `bytes` that the kernel may still have.
+    former: u64,
+    /// When a GETATTR was answered that may have ended that doubt.
+    answered: Option<Instant>,
+    /// When the newest size was requested, and when the file was last recalled.
+    asked: Option<Instant>,
+    recalled: Option<Instant>,
     /// When `bytes` rose last, and when it fell.
     grown: Option<Instant>,
     shrunk: Option<Instant>,
@@ -41,11 +55,44 @@ impl Size {
         match bytes.cmp(&self.bytes) {
             Ordering::Less if is_newer(self.grown) => return false,
             Ordering::Greater if is_newer(self.shrunk) => return false,
-            Ordering::Less => self.truncated(bytes, now),
+            Ordering::Less => {
+                let former = self.former.max(self.bytes);
+                self.truncated(bytes, now);
+                self.former = former;
+            }
             Ordering::Greater => (self.bytes, self.grown) = (bytes, Some(now)),
             Ordering::Equal => {}
         }
+        self.asked = self.asked.max(Some(asked));
         true
+    }
+
+    /// Whether the kernel may have a larger size than `bytes`.
+    pub(crate) fn may_exceed(&self, bytes: u64, now: Instant) -> bool {
+        bytes < self.bytes || bytes < self.former && !self.is_taken(now)
+    }
+
+    fn is_taken(&self, now: Instant) -> bool {
+        self.answered.is_some_and(|at| at + UNDISTURBED_FOR < now)
+    }
+
+    /// Records the answer to a GETATTR that arrived at `asked`.
+    pub(crate) fn answered(&mut self, asked: Instant, now: Instant) {
+        if self.recalled.is_none_or(|at| at + UNDISTURBED_FOR < asked) {
+            self.answered.get_or_insert(now);
+        }
+    }
+
+    pub(crate) fn recall(&mut self, now: Instant) {
+        if self.is_taken(now) {
+            self.former = 0;
+        }
+        (self.recalled, self.answered) = (Some(now), None);
+    }
+
+    /// Whether no other host has changed the size, if the bricks promise recalls for `promised`.
+    pub(crate) fn is_current(&self, promised: Duration, now: Instant) -> bool {
+        self.asked > self.recalled && self.asked.is_some_and(|at| now < at + promised)
     }
 
     /// Records that the file was truncated to this size, which the kernel is about to get.
@@ -54,7 +101,7 @@ impl Size {
             self.grown = Some(now);
         }
         (self.bytes, self.readable) = (bytes, self.readable.min(bytes));
-        (self.shrunk, self.written) = (Some(now), None);
+        (self.shrunk, self.written, self.former, self.answered) = (Some(now), None, 0, None);
     }
 
     /// Records a write of `thread` that is about to be answered. For the kernel it ends at `end`. The file has at least
@@ -111,6 +158,21 @@ mod tests {
         assert!(size.tell(5, at[2], at[3]), "truncated by another host");
         assert!(!size.tell(20, at[2], at[3]), "asked before the truncation");
         assert_eq!(size.bytes(), 5);
+    }
+
+    #[test]
+    fn the_kernel_may_keep_a_former_size_until_an_answer_is_undisturbed() {
+        let (mut size, at) = (Size::new(100), times());
+        size.recall(at[0]);
+        assert!(size.tell(10, at[0], at[0]));
+        size.answered(at[0], at[0]);
+        assert!(size.may_exceed(20, at[3]), "the recall may have overtaken the answer");
+        size.answered(at[2], at[2]);
+        assert!(size.may_exceed(20, at[2]) && !size.may_exceed(20, at[3] + UNDISTURBED_FOR));
+        size.recall(at[2]);
+        assert!(size.may_exceed(20, at[3] + UNDISTURBED_FOR));
+        size.truncated(10, at[3]);
+        assert!(!size.may_exceed(20, at[3]), "the answer to SETATTR is always taken");
     }
 
     #[test]

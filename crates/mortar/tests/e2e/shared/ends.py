@@ -1,7 +1,7 @@
 """ends.py HERE THERE: the owner of a lock finds the end of the file where the last owner left it.
 
 HERE and THERE are one directory on two hosts. The races are short, so each case repeats for some seconds."""
-import fcntl, itertools, multiprocessing, os, random, sys, time
+import fcntl, itertools, mmap, multiprocessing, os, random, sys, time
 from collections.abc import Callable, MutableSequence
 
 SECONDS = 10
@@ -32,6 +32,30 @@ def take_turns(path: str, size: MutableSequence[int], change: Callable[[int, int
         assert end == size[0], f'{path} ends at {end}, not at {size[0]}'
         size[0] = change(file, end)
         fcntl.lockf(file, fcntl.LOCK_UN)
+
+
+def reopen(path: str, size: MutableSequence[int], until: float) -> None:
+    """An open(2) meets the truncation of the other host, which then lets the file grow again."""
+    random.seed()
+    while time.monotonic() < until:
+        with open(path, 'r+b', buffering=0) as file:
+            fcntl.lockf(file, fcntl.LOCK_EX)
+            end = file.seek(0, os.SEEK_END)
+            assert end == size[0], f'{path} ends at {end}, not at {size[0]}'
+            if random.random() < 0.3:
+                file.seek(file.truncate(random.randrange(end + 1)))
+            file.write(bytes(random.randrange(1, 3000)))
+            size[0] = file.tell()
+
+
+def append_in_turn() -> None:
+    """The kernel does not ask for the size before an append, nor before it uses a mapping."""
+    files = [os.open(f'{host}/log', os.O_RDWR | os.O_CREAT | os.O_APPEND) for host in hosts]
+    for turn, file in enumerate(files * 3, start=1):
+        fcntl.flock(file, fcntl.LOCK_EX)
+        os.write(file, bytes(mmap.PAGESIZE))
+        assert os.lseek(file, 0, os.SEEK_CUR) == turn * mmap.PAGESIZE
+        fcntl.flock(file, fcntl.LOCK_UN)
 
 
 def keep_listing(directory: str, name: str) -> None:
@@ -66,3 +90,13 @@ for case in [(append, 2, False), (rewrite, 30, True)]:
     until = time.monotonic() + SECONDS
     while time.monotonic() < until:
         on_new_files(f'ends{next(numbers)}', *case)
+
+append_in_turn()
+open(f'{hosts[0]}/reopened', 'w').close()
+size, until = processes.RawArray('q', [0]), time.monotonic() + SECONDS
+owners = [processes.Process(target=reopen, args=(f'{host}/reopened', size, until)) for host in hosts]
+for process in owners:
+    process.start()
+for process in owners:
+    process.join()
+assert not any(process.exitcode for process in owners)
