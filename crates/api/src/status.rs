@@ -275,6 +275,9 @@ pub struct BrickReport {
     /// While the brick is being filled: the ids of the bricks that may have been behind when it joined.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub doubts: Vec<String>,
+    /// Another brick of its set lacks a change that this one has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accuses: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

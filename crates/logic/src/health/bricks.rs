@@ -11,6 +11,9 @@ use crate::pool::{Brick, Volume, VolumeLayout, fence};
 use crate::replicate::doubts::know_enough;
 use crate::replicate::quorum::Quorum;
 
+/// The bricks of a volume that starts are reported within this time of each other.
+const START_TOGETHER_MS: u64 = 4000;
+
 pub(super) fn find(observed: &Observation<'_>) -> Vec<Finding> {
     observed.started().flat_map(|volume| of_volume(observed, volume)).collect()
 }
@@ -40,23 +43,39 @@ pub(super) fn needed(observed: &Observation<'_>, explained: &[Finding]) -> Vec<F
         }
         let fenced: Vec<&str> = fence::fenced(observed.state, volume).collect();
         // While a brick of the set is away, the finding about that brick says more.
-        let serves = |brick| observed.standing(volume, brick) == Standing::Serves;
-        for set in volume.sets().filter(|set| set.iter().all(serves)) {
+        let runs = |brick| observed.standing(volume, brick) == Standing::Serves || is_starting(observed, volume, brick);
+        for set in volume.sets().filter(|set| set.iter().all(runs)) {
             let all = ChildSet::all(set.len());
             let is_needed = |id: SubvolId| {
                 let others = all.minus(ChildSet::only(id));
                 others.iter().any(|other| fenced.contains(&&*set[other.0].brick_id))
                     || are_doubted(observed, volume, set, others)
+                    || may_have_only_copy(observed, volume, set, &set[id.0])
             };
             findings.extend(all.filter(is_needed).iter().map(|id| at(&set[id.0]).to_string()).map(|brick| Finding {
                 volume: Some(name.to_owned()),
-                effect: Some("If it stops now, applications wait until it is back".to_owned()),
+                effect: Some("If it stops now, applications wait or miss changes until it is back".to_owned()),
                 remedies: vec![remedy(&["mortar", "volume", "heal", name, "info"], "shows what is left to heal")],
                 ..finding(&faults::BRICK_NEEDED, &brick, format!("Volume {name} cannot do without brick {brick} yet"))
             }));
         }
     }
     findings
+}
+
+/// Whether the brick's node answers, but has not checked the brick yet.
+fn is_starting(observed: &Observation<'_>, volume: &Volume, brick: &Brick) -> bool {
+    observed.standing(volume, brick) == Standing::Unknown && observed.report(brick.node).is_some()
+}
+
+/// Whether `brick` is one of two with contents, and the other one is behind or only just starting.
+fn may_have_only_copy(observed: &Observation<'_>, volume: &Volume, set: &[Brick], brick: &Brick) -> bool {
+    let with_contents = || set.iter().filter(|brick| !brick.arbiter);
+    let Some(report) = observed.brick_report(volume, brick) else { return false };
+    let was_there_before = matches!(report.process, BrickProcess::Running { for_ms } if for_ms >= START_TOGETHER_MS);
+    let is_ahead =
+        report.accuses || was_there_before && with_contents().any(|other| is_starting(observed, volume, other));
+    !brick.arbiter && with_contents().count() == 2 && is_ahead
 }
 
 /// The started volumes with bricks on `node`, in two lists: the volumes that work with the bricks known to serve, and
@@ -338,6 +357,17 @@ mod tests {
         assert_eq!(Pool::replica_3().guarded().told(3, doubts).found(), needed);
         let split = Pool::replica_2().guarded().fenced(2).told(1, |report| report.heals[0].heal.split_brain = 1);
         assert_eq!(split.found(), ["split-brain imap0"], "the cause alone");
+    }
+
+    #[test]
+    fn one_of_two_copies_is_needed_while_the_other_is_behind_or_starting() {
+        let needed = ["brick-needed gfs1:/srv/gfs/brick"];
+        let accuses = |report: &mut NodeReport| report.bricks[0].accuses = true;
+        assert_eq!(Pool::replica_2().guarded().told(1, accuses).found(), needed);
+        assert_eq!(Pool::replica_3().guarded().told(1, accuses).found(), Vec::<String>::new());
+        let starting = || Pool::replica_2().guarded().told(2, |report| report.bricks.clear());
+        assert_eq!(starting().found(), needed);
+        assert_eq!(starting().told(1, process(BrickProcess::Running { for_ms: 0 })).found(), Vec::<String>::new());
     }
 
     #[test]

@@ -113,8 +113,8 @@ faults! {
          'mortar volume heal VOLUME info' has a reason for each file. Until it is mended, these files have fewer good copies than you \
          think: do not take the good brick away.";
     BRICK_NEEDED = Warning "brick-needed", "A brick must not stop yet, although all bricks of its set run.",
-        "The others may not serve without it: the witness has fenced one that was away, or a new one is still being filled.\n\
-         That ends about ten seconds after the heal. 'mortar volume heal VOLUME info' shows what is left.";
+        "The others cannot stand in for it: one that was away is not healed or still fenced, or a new one is being filled.\n\
+         That ends at most ten seconds after the heal. 'mortar volume heal VOLUME info' shows what is left.";
     CLOCK_SKEW = Warning "clock-skew", "The clocks of members differ by more than a second.",
         "Times of files come from clocks, and programs such as make, rsync and mail servers compare them. Logs of different hosts cannot \
          be read together either.\n\

@@ -59,6 +59,7 @@ fn report() -> NodeReport {
         rates: Rates::default(),
         waiting: 0,
         doubts: Vec::new(),
+        accuses: false,
     };
     NodeReport {
         program: "0.1.0".to_owned(),

@@ -14,7 +14,7 @@ use mortar_rpc::control::{Client, Error};
 use mortar_sys::brick_state;
 
 use super::disks::Disks;
-use super::waiting::Waiting;
+use super::waiting::{self, Waiting};
 use crate::members::node::Node;
 use crate::supervisor::rebalance_reports::Jobs;
 use crate::supervisor::{Key, ProcessState, Supervisor, heals};
@@ -108,8 +108,11 @@ impl Sampler {
                     if !disk.silent && volume.layout.heals() && !heal_runs {
                         report.waiting = before.waiting.look(Path::new(&brick.path));
                     }
+                    if !disk.silent && volume.layout.heals() {
+                        report.accuses = read_within_a_second(&brick.path, waiting::is_any).await;
+                    }
                     if !disk.silent && volume.layout.set_len() > 2 {
-                        report.doubts = doubts_of(&brick.path).await;
+                        report.doubts = read_within_a_second(&brick.path, doubts_of).await;
                     }
                 }
                 let is_new = before.first.get_or_insert_with(Instant::now).elapsed() < COMES_UP_WITHIN;
@@ -214,6 +217,7 @@ impl BrickSampler {
             rates,
             waiting: 0,
             doubts: Vec::new(),
+            accuses: false,
         };
         let name = format!("{}:{}", brick.host, brick.path);
         let pid = self.running.map(|(pid, _)| pid);
@@ -298,12 +302,16 @@ async fn observe(control: &Path) -> Option<Observed> {
     tokio::time::timeout(ANSWER_TIMEOUT, asking).await.ok().flatten()
 }
 
-/// The bricks that the one at `path` doubts. None if its disk does not tell within a second.
-async fn doubts_of(path: &str) -> Vec<String> {
+/// What `read` finds in the brick at `path`, or the default if its disk is too slow.
+async fn read_within_a_second<T: Default + Send + 'static>(path: &str, read: fn(&Path) -> T) -> T {
     let brick = std::path::PathBuf::from(path);
-    let read = move || if brick_state::is_whole(&brick) { None } else { brick_state::doubts(&brick).ok() };
-    let told = tokio::time::timeout(Duration::from_secs(1), tokio::task::spawn_blocking(read)).await;
-    told.ok().and_then(Result::ok).flatten().unwrap_or_default()
+    let told = tokio::time::timeout(Duration::from_secs(1), tokio::task::spawn_blocking(move || read(&brick))).await;
+    told.ok().and_then(Result::ok).unwrap_or_default()
+}
+
+/// The bricks that this one doubts.
+fn doubts_of(brick: &Path) -> Vec<String> {
+    if brick_state::is_whole(brick) { Vec::new() } else { brick_state::doubts(brick).unwrap_or_default() }
 }
 
 /// Whether a write to the brick's disk fails with an I/O error. Asked only while no process of the brick tests the disk.

@@ -1,5 +1,5 @@
-//! Counts the entries that stay in a brick's index while no heal daemon runs. A running heal daemon reports them
-//! itself.
+//! Reads a brick's index of the inodes for which it accuses another brick. They are counted only while no heal daemon
+//! runs, which would report them itself.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -16,13 +16,19 @@ pub(super) struct Waiting(HashMap<String, Instant>);
 
 impl Waiting {
     pub(super) fn look(&mut self, brick: &Path) -> u64 {
-        let index = brick.join(".glusterfs/indices/xattrop");
-        let entries = std::fs::read_dir(index).into_iter().flatten().flatten();
-        let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
-        // The file to which the others are links is always there.
-        let names = names.filter(|name| !name.starts_with("xattrop-")).take(ENTRIES_MAX);
-        let now = Instant::now();
+        let (names, now) = (indexed(brick).take(ENTRIES_MAX), Instant::now());
         self.0 = names.map(|name| (name.clone(), self.0.get(&name).copied().unwrap_or(now))).collect();
         self.0.values().filter(|since| now.duration_since(**since) >= SETTLES).count() as u64
     }
+}
+
+pub(super) fn is_any(brick: &Path) -> bool {
+    indexed(brick).next().is_some()
+}
+
+fn indexed(brick: &Path) -> impl Iterator<Item = String> {
+    let entries = std::fs::read_dir(brick.join(".glusterfs/indices/xattrop")).into_iter().flatten().flatten();
+    let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+    // The file to which the others are links is always there.
+    names.filter(|name| !name.starts_with("xattrop-"))
 }
