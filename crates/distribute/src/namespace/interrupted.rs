@@ -11,11 +11,11 @@ use mortar_types::{Context, Errno, Gfid, Outcome, SubvolId};
 use crate::namespace::lookup::Lookups;
 use crate::state::memory::{Dir, Entry, Name};
 use crate::state::subvols::{Replies, Subvol};
-use crate::steps::ask::{gfid_of, look_at, nameless};
+use crate::steps::ask::{ask, gfid_of, look_at, nameless};
 use crate::steps::links;
 use crate::steps::lock::LockRequest;
 use crate::steps::own_requests::{internal, internal_xdata};
-use crate::steps::replaced::Mark;
+use crate::steps::replaced::{Mark, may_be_undone};
 use crate::steps::sync::sync_replacement;
 
 /// Takes the name from a replaced file, so that it leads to the renamed one. The caller holds the name's lock.
@@ -83,7 +83,8 @@ impl Lookups {
             return Ok(());
         }
         if gfid_of(root, at, new).await? == Some(gfid) && gfid_of(root, at, old).await? == Some(gfid) {
-            if gfid_of(root, new_home, new).await? != Some(gfid) {
+            let renamed = at.fop(root, Lookup { xdata: ask(None), ..lookup }).await;
+            if may_be_undone(Some(&renamed)) || gfid_of(root, new_home, new).await? != Some(gfid) {
                 return Err(Errno::EAGAIN.into());
             }
             cov_mark::hit!(lookup_removes_the_old_name);

@@ -264,10 +264,15 @@ impl<'a> EntryHeal<'a> {
         looks.matrix(Slot::Entry).outvoted(self.session.set.quorum)
     }
 
+    fn unaccused(&self, looks: &CopyStates) -> ChildSet {
+        let marks = looks.matrix(Slot::Entry);
+        self.session.there.filter(|child| marks.all_accusers(child) == 0)
+    }
+
     /// See [`NameHeal::uneven`].
     fn uneven(&self, looks: &CopyStates) -> ChildSet {
-        let (follows_crash, marks) = (looks.matrix(Slot::Data).dirty_max() != 0, looks.matrix(Slot::Entry));
-        self.session.there.filter(|child| follows_crash && marks.all_accusers(child) == 0)
+        let follows_crash = looks.matrix(Slot::Data).dirty_max() != 0;
+        if follows_crash { self.unaccused(looks) } else { ChildSet::NONE }
     }
 
     /// See [`NameHeal::tentative`].
@@ -300,10 +305,21 @@ impl<'a> EntryHeal<'a> {
         let direction = merge_if_clean(self.direction(&looks)?, self.session.there);
         let (unfinished, outvoted, uneven) = (unfinished(&looks), self.outvoted(&looks), self.uneven(&looks));
         let (session, dir, direction, tentative) = (self.session, self.dir, &direction, self.tentative(&looks));
+        let unaccused = self.unaccused(&looks);
         let found = find_all(session, dir, batch, &mut self.is_small).await;
         let beside = SiblingInodes::found(&found);
-        let one =
-            |name, beside| NameHeal { session, dir, direction, unfinished, outvoted, uneven, tentative, name, beside };
+        let one = |name, beside| NameHeal {
+            session,
+            dir,
+            direction,
+            unfinished,
+            outvoted,
+            unaccused,
+            uneven,
+            tentative,
+            name,
+            beside,
+        };
         let decided = join_all(batch.iter().zip(&found).map(|(name, found)| one(name, &beside).decide(found))).await;
         let (mut right, mut left, mut come, mut go) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for ((name, found), decided) in batch.iter().zip(&found).zip(decided) {
@@ -373,9 +389,11 @@ impl<'a> EntryHeal<'a> {
             None => (merge_if_clean(self.direction(&looks)?, self.session.there), unfinished(&looks)),
         };
         let (session, dir, direction, beside) = (self.session, self.dir, &direction, &SiblingInodes::default());
-        let uneven = if source.is_some() { ChildSet::NONE } else { self.uneven(&looks) };
+        let [unaccused, uneven] =
+            if source.is_some() { [ChildSet::NONE; 2] } else { [self.unaccused(&looks), self.uneven(&looks)] };
         let (outvoted, tentative) = (self.outvoted(&looks), self.tentative(&looks));
-        let one = NameHeal { session, dir, direction, unfinished, outvoted, uneven, tentative, name, beside };
+        let one =
+            NameHeal { session, dir, direction, unfinished, outvoted, unaccused, uneven, tentative, name, beside };
         let found = find(session, dir, name).await;
         match one.decide(&found).await? {
             Decided::Right => {}

@@ -29,6 +29,8 @@ pub(super) struct NameHeal<'a> {
     pub(super) unfinished: ChildSet,
     /// The copies of the directory that a quorum accuses.
     pub(super) outvoted: ChildSet,
+    /// The copies of the directory that no other accuses.
+    pub(super) unaccused: ChildSet,
     /// See [`survivor`].
     pub(super) uneven: ChildSet,
     /// See [`create::Maker::tentative`].
@@ -221,11 +223,14 @@ impl NameHeal<'_> {
         let all = self.session.there;
         let model = plan.from.and_then(|from| found.inodes[from].as_ref()).map(|inode| inode.stat);
         let Some(model) = model.filter(|stat| !stat.is_dir() && stat.nlink == 1) else { return Ok(Some(plan)) };
-        if !self.direction.is_among_equals(all) || !plan.delete.is_empty() || !plan.assign.is_empty() {
+        let is_among_equals = self.direction.is_among_equals(all);
+        // Beside a stale copy, the heal follows one of the others, which may be the one that an interrupted rename missed.
+        let trusted = if is_among_equals { all } else { self.unaccused };
+        if plan.create.and(trusted).is_empty() || !plan.delete.is_empty() || !plan.assign.is_empty() {
             return Ok(Some(plan));
         }
         // An interrupted rename may leave equal times. Then the heals of both names choose that of the first copy.
-        let loses_tie = all.iter().next().is_some_and(|first| plan.create[first]);
+        let loses_tie = is_among_equals && all.iter().next().is_some_and(|first| plan.create[first]);
         let mut renamed = plan.create;
         for child in plan.create.iter() {
             // A third copy may have lost the file with both names.
@@ -245,8 +250,11 @@ impl NameHeal<'_> {
                 return Ok(None);
             }
         }
-        if renamed.is_empty() {
+        if renamed.and(trusted).is_empty() {
             return Ok(Some(plan));
+        }
+        if !is_among_equals {
+            cov_mark::hit!(former_name_goes_beside_a_stale_copy);
         }
         if renamed != plan.create {
             cov_mark::hit!(former_name_goes_although_a_copy_lacks_the_file);

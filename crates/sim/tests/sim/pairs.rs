@@ -338,5 +338,11 @@ fn a_stalled_client_brings_no_directory_back_from_removed_bricks() {
 #[test]
 fn a_lookup_finishes_no_rename_that_a_heal_may_undo() {
     cov_mark::check!(replaced_file_stays_until_a_quorum_has_the_new_one);
-    check([10_002_832]);
+    check([10_002_832, 10_030_833]);
+}
+
+#[test]
+fn an_interrupted_rename_beside_a_stale_copy_leaves_one_name() {
+    cov_mark::check!(former_name_goes_beside_a_stale_copy);
+    check([10_030_933]);
 }
