@@ -111,7 +111,7 @@ impl Filling {
     }
 
     /// Heals all names on the ways to an inode, unless enough children have it with as many names as `model`.
-    async fn spread(&self, model: SubvolId, gfid: Gfid, is_lock: bool) {
+    pub(crate) async fn spread(&self, model: SubvolId, gfid: Gfid, is_lock: bool) {
         let (Copies { children, healer, changelogs, .. }, ctx) = (&*self.copies, &root());
         let lookup = Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
         let replies = typed(children.broadcast(ctx, children.up(), &lookup.into()).await);

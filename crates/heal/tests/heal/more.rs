@@ -254,6 +254,26 @@ async fn a_client_heals_what_it_comes_across() {
     panic!("not healed by access");
 }
 
+#[tokio::test]
+async fn a_file_opens_although_one_copy_has_missed_it_and_another_is_away() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(3);
+    let files = Files(&cluster.client.top);
+    cluster.down(0);
+    files.create("mail", b"text").await.unwrap();
+    let gfid = files.stat("mail").await.unwrap().gfid;
+    cluster.client.replicate.quiesce().await;
+    cluster.up(0);
+    cluster.down(1);
+    let set = cluster.set_over(&cluster.client.connections);
+    cluster.client.replicate.set_heal_hook(mortar_heal::hook::Healer::spawn(set));
+    let open = mortar_types::fop::Open { gfid, flags: 0, xdata: None };
+    cluster.client.top.fop(&mortar_types::Context::default(), open).await.unwrap();
+    assert_eq!(files.read("mail").await.unwrap(), "text");
+}
+
 /// As after a power cut of all: one copy has kept a rename, one has lost it, and one has lost the file.
 #[tokio::test]
 async fn a_former_name_goes_although_a_third_copy_lacks_the_file() {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use mortar_logic::replicate::burst::BurstChange;
+use mortar_set::all_children::Replies;
 use mortar_set::children::Children;
 use mortar_set::locks::gate::Range;
 use mortar_set::locks::kept::LockKind;
@@ -12,6 +13,7 @@ use mortar_types::{ChildSet, Context, Errno, Fd, Gfid, Outcome, Reply, Request};
 
 use super::data::{Change, DataChanges};
 use super::unsynced::Unsynced;
+use crate::filling::Filling;
 use crate::inode::{Inode, Inodes};
 use crate::read::copies::Copies;
 use crate::scheme::{Fds, KeptLocks};
@@ -54,7 +56,11 @@ impl Opens {
             return Ok(OpenReply { fd, xdata: None }.into());
         }
         request.flags &= !O_TRUNC;
-        let replies = self.children.broadcast(ctx, up, &request.into()).await;
+        let request = request.into();
+        let mut replies = self.children.broadcast(ctx, up, &request).await;
+        if !mortar_set::locks::gone(&replies).is_empty() && !ctx.pid.is_internal() {
+            Box::pin(self.open_on_quorum(ctx, gfid, &request, good, &mut replies)).await;
+        }
         let gone = mortar_set::locks::gone(&replies);
         let reply = self.fds.opened(ctx, Arc::clone(&inode), flags, false, replies)?;
         if !gone.is_empty() && !ctx.pid.is_internal() {
@@ -80,6 +86,28 @@ impl Opens {
             }
         }
         Ok(reply.into())
+    }
+
+    /// Has the heal make the file on the copies that have missed it, if the quorum needs them, and opens it there. `good`:
+    /// the copies with the contents, if they are known.
+    async fn open_on_quorum(
+        &self,
+        ctx: &Context,
+        gfid: Gfid,
+        request: &Request,
+        good: ChildSet,
+        replies: &mut Replies,
+    ) {
+        let (opened, gone) =
+            (replies.select(|_, reply| matches!(reply, Some(Ok(_)))), mortar_set::locks::gone(replies));
+        let Some(model) = opened.filter(|id| good.is_empty() || good[id]).first() else { return };
+        if self.children.is_quorum(opened) || self.children.is_quorum(gone) {
+            return;
+        }
+        Filling::new(&self.copies).spread(model, gfid, false).await;
+        for (id, reply) in self.children.broadcast(ctx, gone, request).await.iter_mut().filter(|(id, _)| gone[*id]) {
+            replies[id] = reply.take();
+        }
     }
 
     /// Fails with ESTALE if a removed file was opened on stale copies only. The kernel then looks the name up again, which
