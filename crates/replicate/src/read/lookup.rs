@@ -184,9 +184,13 @@ impl Lookups {
             LookupDecision::Found { among } => {
                 flaws.lacking =
                     survey.up.filter(|id| among.iter().all(|has| survey.reports[has] != survey.reports[id]));
+                let having = survey.up.minus(flaws.lacking);
+                // The directory's marks tell who knows the name, and only the file's own who has its contents.
+                let is_file = identity(&survey.reports, among).is_some_and(|(_, kind)| kind == FileType::Regular);
+                let among = if named && is_file { among.or(having) } else { among };
                 let mut reply =
                     self.answer_from_good_copy(ctx, request, &mut survey, among, judged.suspect, flaws).await?;
-                if named && !self.children.quorum.is_met(survey.up.minus(flaws.lacking), self.children.len()) {
+                if named && !self.children.quorum.is_met(having, self.children.len()) {
                     Remarks::of_mut(reply.xdata_mut()).lacks_quorum = true;
                 }
                 Ok(reply)

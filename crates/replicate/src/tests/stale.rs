@@ -805,3 +805,22 @@ async fn a_name_that_goes_to_another_set_does_not_stay_on_a_sick_disk() {
     assert!(volume.bricks[2].at(&["a"]).is_some());
     assert_eq!(volume.counters(0, &[], PENDING[2]), "00000000 00000000 00000001", "a heal must remove the name");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_file_has_its_size_while_only_the_arbiter_has_all_names_of_its_directory() {
+    let volume = Volume::new(3);
+    let connect = || volume.client_with(|options| options.arbiter_count = 1);
+    let client = connect();
+    for (brick, name) in volume.bricks.iter().zip(["one", "two"]) {
+        brick.set_up(false);
+        client.write(client.file(name).await, 0, "mail").await.unwrap();
+        client.layer.quiesce().await;
+        brick.set_up(true);
+        idle().await;
+    }
+    // This brick stores what it is sent, unlike a real arbiter.
+    let gfid = client.lookup(Gfid::ROOT, "one").await.unwrap().stat.gfid;
+    let empty = mortar_types::fop::Truncate { gfid, offset: 0, xdata: None };
+    (volume.bricks[2].connect() as Arc<dyn Fops>).fop(&Context::default(), empty).await.unwrap();
+    assert_eq!(connect().lookup(Gfid::ROOT, "one").await.unwrap().stat.size, 4);
+}
