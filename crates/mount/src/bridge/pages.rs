@@ -86,8 +86,8 @@ impl Pages {
             self.finish_dropping(nodes, node).await;
         }
         let is_newest = nodes.tell(node, stat, asked);
-        if before.is_some() {
-            self.lengthen(nodes, node, bytes, thread).await;
+        if before.is_some() && nodes.with_size(node, |size| size.must_lengthen(bytes, thread)) == Some(true) {
+            self.lengthen(nodes, node, bytes).await;
         }
         if is_newest {
             nodes.with_size(node, |size| size.answered(asked, Instant::now()));
@@ -110,16 +110,16 @@ impl Pages {
             self.drop_pages(node, 0..u64::MAX, PAGES_TIMEOUT).await;
         }
         if nodes.tell(node, &stat, asked) {
-            self.lengthen(nodes, node, stat.size, call.ctx.pid).await;
+            // Even to a size that the kernel has had: a short read may have lowered it since.
+            self.lengthen(nodes, node, stat.size).await;
+            nodes.with_size(node, |size| size.confirm(asked));
         }
     }
 
-    async fn lengthen(&self, nodes: &NodeTable, node: NodeId, bytes: u64, thread: Pid) {
+    async fn lengthen(&self, nodes: &NodeTable, node: NodeId, bytes: u64) {
         let begun = Instant::now();
-        if nodes.with_size(node, |size| size.must_lengthen(bytes, thread)) == Some(true) {
-            self.wait_for(PAGES_TIMEOUT, move |kernel| kernel.lengthen(node.0, bytes)).await;
-            nodes.with_size(node, |size| size.lengthened(bytes, begun));
-        }
+        self.wait_for(PAGES_TIMEOUT, move |kernel| kernel.lengthen(node.0, bytes)).await;
+        nodes.with_size(node, |size| size.lengthened(bytes, begun));
     }
 
     /// Drops the cached pages of a direct write, before it is answered. Pages that other processes read meanwhile may

@@ -28,8 +28,8 @@ pub(crate) struct Size {
     former: u64,
     /// When a GETATTR was answered that may have ended that doubt.
     answered: Option<Instant>,
-    /// When the newest size was requested, and when the file was last recalled.
-    asked: Option<Instant>,
+    /// When the kernel's size was last known to be enough, and when the file was last recalled.
+    confirmed: Option<Instant>,
     recalled: Option<Instant>,
     /// When `bytes` rose last, and when it fell.
     grown: Option<Instant>,
@@ -63,7 +63,9 @@ impl Size {
             Ordering::Greater => (self.bytes, self.grown) = (bytes, Some(now)),
             Ordering::Equal => {}
         }
-        self.asked = self.asked.max(Some(asked));
+        if self.recalled.is_none() {
+            self.confirm(asked);
+        }
         true
     }
 
@@ -90,9 +92,14 @@ impl Size {
         (self.recalled, self.answered) = (Some(now), None);
     }
 
-    /// Whether no other host has changed the size, if the bricks promise recalls for `promised`.
+    /// Records that the kernel has at least the size that was requested at `asked`.
+    pub(crate) fn confirm(&mut self, asked: Instant) {
+        self.confirmed = self.confirmed.max(Some(asked));
+    }
+
+    /// Whether no other host has changed the size since then, if the bricks promise recalls for `promised`.
     pub(crate) fn is_current(&self, promised: Duration, now: Instant) -> bool {
-        self.asked > self.recalled && self.asked.is_some_and(|at| now < at + promised)
+        self.confirmed > self.recalled && self.confirmed.is_some_and(|at| now < at + promised)
     }
 
     /// Records that the file was truncated to this size, which the kernel is about to get.
