@@ -19,6 +19,8 @@ use crate::kernel::request;
 /// How long after a CREATE a GETATTR of the same thread counts as part of that open(2). A later one may belong to
 /// another system call.
 const OPEN_RETURNS_WITHIN: Duration = Duration::from_millis(10);
+/// How often a GETATTR asks again for a size that was overtaken.
+const FETCHES_AGAIN: usize = 3;
 
 pub(super) async fn getattr(
     call: Call<'_>,
@@ -46,22 +48,34 @@ pub(super) async fn getattr(
         pages.prepare(inode, &created.stat, created.at, created.thread, false).await;
         return Ok(inode.attributes(&created.stat, Duration::ZERO));
     }
-    let changes = directories.changes();
-    let opened = match &file {
-        Some(file) => Some(call.fstat(gfid, file.fd).await),
-        None => None,
-    };
-    let stat = match opened.filter(|stat| *stat != Err(Errno::EBADF) || handle.is_some()) {
-        Some(stat) => stat?,
-        // The file is not open, or the borrowed fd was closed meanwhile. The caller did not name that fd.
-        None => match call.ask(Stat { gfid, xdata: None }).await {
-            Ok(reply) => reply.stat,
-            Err(errno) => call.fstat(gfid, inode.open_file(errno)?.fd).await?,
-        },
-    };
+    let (changes, fd) = (directories.changes(), file.map(|file| file.fd));
+    let (mut stat, mut asked) = (fetch(call, inode, fd, handle.is_some()).await?, asked);
+    for _ in 0..FETCHES_AGAIN {
+        if known.nodes.with_size(node, |size| size.is_worth_asking_again(stat.size, asked)) != Some(true) {
+            break;
+        }
+        asked = Instant::now();
+        stat = fetch(call, inode, fd, handle.is_some()).await?;
+    }
     directories.note(&stat, asked, changes);
     let is_newest = pages.prepare(inode, &stat, asked, call.ctx.pid, directories.is_changing(gfid)).await;
     Ok(inode.attributes(&stat, if is_newest { timeout } else { Duration::ZERO }))
+}
+
+/// `is_named`: the caller has named `fd`, which is otherwise borrowed from another.
+async fn fetch(call: Call<'_>, inode: Inode<'_>, fd: Option<Fd>, is_named: bool) -> Result<Iatt> {
+    let opened = match fd {
+        Some(fd) => Some(call.fstat(inode.gfid, fd).await),
+        None => None,
+    };
+    match opened.filter(|stat| *stat != Err(Errno::EBADF) || is_named) {
+        Some(stat) => stat,
+        // The file is not open, or the borrowed fd was closed meanwhile.
+        None => match call.ask(Stat { gfid: inode.gfid, xdata: None }).await {
+            Ok(reply) => Ok(reply.stat),
+            Err(errno) => call.fstat(inode.gfid, inode.open_file(errno)?.fd).await,
+        },
+    }
 }
 
 pub(super) async fn setattr(

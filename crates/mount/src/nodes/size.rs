@@ -51,10 +51,10 @@ impl Size {
     /// Records a size that was requested at `asked`. Returns false, and ignores it, if something newer has moved the
     /// size in the other direction since.
     pub(crate) fn tell(&mut self, bytes: u64, asked: Instant, now: Instant) -> bool {
-        let is_newer = |at: Option<Instant>| at.is_some_and(|at| at >= asked);
+        if self.is_overtaken(bytes, asked) {
+            return false;
+        }
         match bytes.cmp(&self.bytes) {
-            Ordering::Less if is_newer(self.grown) => return false,
-            Ordering::Greater if is_newer(self.shrunk) => return false,
             Ordering::Less => {
                 let former = self.former.max(self.bytes);
                 self.truncated(bytes, now);
@@ -67,6 +67,16 @@ impl Size {
             self.confirm(asked);
         }
         true
+    }
+
+    fn is_overtaken(&self, bytes: u64, asked: Instant) -> bool {
+        bytes < self.bytes && self.grown >= Some(asked) || bytes > self.bytes && self.shrunk >= Some(asked)
+    }
+
+    /// Whether a reply was overtaken, for a file that other hosts change too. The notification against it would void the
+    /// answers to other threads as well.
+    pub(crate) fn is_worth_asking_again(&self, bytes: u64, asked: Instant) -> bool {
+        self.recalled.is_some() && self.is_overtaken(bytes, asked)
     }
 
     /// Whether the kernel may have a larger size than `bytes`.
@@ -161,6 +171,9 @@ mod tests {
     fn an_answer_that_was_overtaken_does_not_move_the_size_back() {
         let (mut size, at) = (Size::new(10), times());
         size.written(WRITER, 20, 0, at[1]);
+        assert!(!size.is_worth_asking_again(10, at[0]), "no other host changes the file");
+        size.recall(at[0]);
+        assert!(size.is_worth_asking_again(10, at[0]));
         assert!(!size.tell(10, at[0], at[2]), "asked before the write");
         assert!(size.tell(5, at[2], at[3]), "truncated by another host");
         assert!(!size.tell(20, at[2], at[3]), "asked before the truncation");
