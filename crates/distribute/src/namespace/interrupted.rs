@@ -82,8 +82,13 @@ impl Lookups {
         if mark.is_none_or(|mark| (mark.old.as_ref(), &mark.new) != (Some(old), new)) {
             return Ok(());
         }
-        if gfid_of(root, at, new).await? == Some(gfid) && gfid_of(root, at, old).await? == Some(gfid) {
-            let renamed = at.fop(root, Lookup { xdata: ask(None), ..lookup }).await;
+        let renamed = at.fop(root, Lookup { xdata: ask(None), ..lookup }).await;
+        let has_new_name = match &renamed {
+            Ok(found) => found.stat.gfid == gfid,
+            Err(failure) if failure.errno == Errno::ENOENT => false,
+            Err(failure) => return Err(failure.clone()),
+        };
+        if has_new_name && gfid_of(root, at, old).await? == Some(gfid) {
             if may_be_undone(Some(&renamed)) || gfid_of(root, new_home, new).await? != Some(gfid) {
                 return Err(Errno::EAGAIN.into());
             }
