@@ -273,10 +273,15 @@ impl DataChanges {
         let recorded = self.changelogs.mark(inode.gfid, targets.all, short, Slot::Data, Changelog::CLEAN, None).await;
         self.changelogs.must_be_recorded(&recorded)?;
         if self.locks.scheme.flush(inode, &hold.grant, recorded.done, 0).await.is_empty() {
-            return Err(Errno::EIO.into());
+            return Err(self.errno_of_unflushed(recorded.done).into());
         }
         targets.good = targets.good.minus(short);
         Ok(targets.all)
+    }
+
+    /// Why none of `copies` has brought an accusation to its disk.
+    fn errno_of_unflushed(&self, copies: ChildSet) -> Errno {
+        if copies.iter().any(|id| self.children.get(id).is_up()) { Errno::EIO } else { Errno::ENOTCONN }
     }
 
     /// Records what the verdict demands before the caller is answered: nothing, a dirty mark that stays, or accusations.
@@ -343,8 +348,7 @@ impl DataChanges {
             if kind.lasts() && marks.flush(inode, grant, done, 0).await.is_empty() {
                 // The accusation is not on disk: a power cut could lose it and keep the change.
                 self.unsynced.doubt(inode.gfid, ChangedAspect::Contents);
-                let is_cut_off = done.iter().all(|id| !self.children.get(id).is_up());
-                return Err(if is_cut_off { Errno::ENOTCONN } else { Errno::EIO }.into());
+                return Err(self.errno_of_unflushed(done).into());
             }
             grant.work.burst.lock().set_accused(kind, by);
         }
