@@ -134,7 +134,7 @@ impl Bridge {
                 self.locks.set(&ctx, &file, lock, wait, interrupted).await?;
                 self.pages.check(&self.volume, &known.nodes, file.node).await;
                 if lock.kind != LockType::Unlock.raw() {
-                    Box::pin(self.pages.catch_up(call, inode?, &file)).await;
+                    Box::pin(self.pages.catch_up(call, known, &file)).await;
                 }
                 Ok(Response::empty())
             }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use mortar_types::{Errno, Iatt, Pid};
 use tokio::sync::Semaphore;
 
-use super::inodes::Inode;
+use super::inodes::{Inode, Inodes};
 use super::volume::{Call, Volume};
 use crate::caches::late_names::Forgetting;
 use crate::kernel::device::Device;
@@ -99,7 +99,8 @@ impl Pages {
 
     /// Raises the kernel's size for a lock's new owner. The kernel asks for no attributes before it uses a mapping or
     /// appends, so the owner would get SIGBUS or a wrong position.
-    pub(super) async fn catch_up(&self, call: Call<'_>, Inode { node, known, .. }: Inode<'_>, file: &FileHandle) {
+    pub(super) async fn catch_up(&self, call: Call<'_>, known: &Inodes, file: &FileHandle) {
+        let node = file.node;
         let (nodes, asked, promised) = (&known.nodes, Instant::now(), known.trust.now().promised / 2);
         if known.writes_back || nodes.with_size(node, |size| size.is_current(promised, asked)) != Some(false) {
             return;
