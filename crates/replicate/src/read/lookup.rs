@@ -11,6 +11,7 @@ use mortar_logic::replicate::changelog::Slot;
 use mortar_logic::replicate::lookup::{self as rules, LookupDecision};
 use mortar_set::children::Children;
 use mortar_set::locks::gate::Name;
+use mortar_set::locks::is_gone;
 use mortar_types::fop::{Lookup, LookupReply, Stat, StatReply};
 use mortar_types::{
     ChildSet, Context, Dict, Errno, FileType, Gfid, Iatt, Outcome, Pid, Remarks, Reply, SubvolId, SubvolMap, Value,
@@ -311,9 +312,8 @@ impl Lookups {
             good = self.copies.chosen(gfid).and(among);
             flaws.split = good.is_empty().then_some(gfid);
         }
-        if good.is_empty() && !ctx.pid.is_internal() && self.may_have_good_copy_away(replies, among) {
-            // The kernel would cache the stale size, and read a file of size 0 without asking.
-            return Err(Errno::EIO.into());
+        if good.is_empty() {
+            self.check_size_is_known(ctx, replies, among)?;
         }
         good = linkto::most_advanced(good, |id| Some(replies[id].as_ref()?.as_ref().ok()?.stat.mode));
         let inode = self.copies.inodes.get(gfid);
@@ -379,12 +379,24 @@ impl Lookups {
         copies.map(|reply| of_copy(reply.xdata.as_ref())).max().unwrap_or_default()
     }
 
-    /// Whether the inode is a file, and a quorum may have changed it with a copy that has not answered.
-    fn may_have_good_copy_away(&self, replies: &LookupReplies, among: ChildSet) -> bool {
+    /// Fails for a file without a good copy `among` those that have answered, if a quorum may have changed it with another
+    /// one. The kernel and a mover would believe the stale size, and take a file of size 0 for empty without reading it.
+    fn check_size_is_known(&self, ctx: &Context, replies: &LookupReplies, among: ChildSet) -> Outcome<()> {
         let is_file = |id| matches!(&replies[id], Some(Ok(reply)) if reply.stat.is_regular() && !linkto::may_be_link(&reply.stat));
-        let is_away =
-            |id| replies[id].as_ref().is_none_or(|reply| reply.as_ref().is_err_and(|it| it.errno == Errno::ENOTCONN));
-        self.children.quorum.is_configured() && among.iter().all(is_file) && replies.ids().any(is_away)
+        let has_not_answered = |is_silence: fn(Errno) -> bool| {
+            replies
+                .iter()
+                .any(|(_, reply)| reply.as_ref().is_none_or(|it| it.as_ref().is_err_and(|it| is_silence(it.errno))))
+        };
+        if !self.children.quorum.is_configured() || !among.iter().all(is_file) {
+            Ok(())
+        } else if ctx.pid == Pid::REBALANCE && has_not_answered(|errno| !is_gone(errno)) {
+            Err(Errno::ENOTCONN.into())
+        } else if !ctx.pid.is_internal() && has_not_answered(|errno| errno == Errno::ENOTCONN) {
+            Err(Errno::EIO.into())
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether the first copy alone shows that a name is absent. Tried for a name that is probably about to be created

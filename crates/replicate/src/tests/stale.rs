@@ -824,3 +824,24 @@ async fn a_file_has_its_size_while_only_the_arbiter_has_all_names_of_its_directo
     (volume.bricks[2].connect() as Arc<dyn Fops>).fop(&Context::default(), empty).await.unwrap();
     assert_eq!(connect().lookup(Gfid::ROOT, "one").await.unwrap().stat.size, 4);
 }
+
+/// It would move the size of the stale copy or the arbiter: an empty file.
+#[tokio::test(start_paused = true)]
+async fn a_mover_does_not_find_a_file_whose_only_good_copy_is_silent() {
+    for errno in [Errno::ENOTCONN, Errno::EIO] {
+        let volume = Volume::new(3);
+        let client = volume.client_with(|options| options.arbiter_count = 1);
+        let file = client.file("a").await;
+        client.layer.quiesce().await;
+        volume.bricks[0].set_up(false);
+        client.write(file, 0, "mail").await.unwrap();
+        client.layer.quiesce().await;
+        volume.bricks[0].set_up(true);
+        let ctx = Context::internal(Pid::REBALANCE);
+        let mover = Client { ctx, ..volume.client_with(|options| options.arbiter_count = 1) };
+        let size = async || mover.lookup(Gfid::ROOT, "a").await.map(|found| found.stat.size).map_err(|it| it.errno);
+        assert_eq!(size().await, Ok(4));
+        volume.bricks[1].set_plan(move |_| Fault::Fail(errno));
+        assert_eq!(size().await, Err(Errno::ENOTCONN), "{errno}");
+    }
+}
