@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use mortar_logic::distribute::linkto::{self, Phase};
-use mortar_types::fop::{CopyFileRange, Fsetxattr, Ftruncate, Open, Setxattr, Truncate, Write};
+use mortar_types::fop::{CopyFileRange, Fsetxattr, Ftruncate, Open, Setxattr, Truncate};
 use mortar_types::open_flags::{O_ACCMODE, O_TRUNC};
 use mortar_types::{Context, Dict, Effect, Errno, Failure, Fd, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
 
@@ -168,10 +168,7 @@ impl Files {
             self.moves.keep_marks(ctx, gfid, at, reply, request).await;
             return self.moves.set_owner_at_copy(ctx, at, stat, request).await;
         }
-        match append_in_place(request, open, reply) {
-            Some(write) => self.repeat_at_target(ctx, gfid, at, None, &write).await,
-            None => self.repeat_at_target(ctx, gfid, at, open, request).await,
-        }
+        self.repeat_at_target(ctx, gfid, at, for_target(request, open, reply)).await
     }
 
     /// Returns the subvolume where a request must be repeated, if `at` has answered it from a link file.
@@ -257,19 +254,11 @@ impl Files {
     }
 
     /// Repeats a change at the target of a running move. A missing target is no error: the move was abandoned.
-    async fn repeat_at_target(
-        &self,
-        ctx: &Context,
-        gfid: Gfid,
-        at: &Arc<Subvol>,
-        open: Option<&OpenFd>,
-        request: &Request,
-    ) -> Outcome<()> {
+    async fn repeat_at_target(&self, ctx: &Context, gfid: Gfid, at: &Arc<Subvol>, mut request: Request) -> Outcome<()> {
         let Some(target) = self.moves.link_target(ctx, gfid, at).await? else { return Ok(()) };
         if Arc::ptr_eq(&target, at) {
             return Ok(());
         }
-        let mut request = request.clone();
         if is_content(&request) {
             request.xdata_mut().get_or_insert_with(Dict::new).set(PROTECT_WRITES, Value::Int(1));
         }
@@ -279,17 +268,7 @@ impl Files {
         }
         // As root: the copy has the mode of a link file, which the caller could not change. The change of the file itself
         // was permitted.
-        let root = internal(ctx);
-        let mut outcome = self.send(&root, &target, open, request.clone()).await;
-        if let (Err(Failure { errno: Errno::EACCES, .. }), Some(open)) = (&outcome, open) {
-            // A squashed root cannot open the copy either. Bricks leave the check of the anonymous fd to clients.
-            request.fd_mut().into_iter().for_each(|fd| *fd = Fd::ANONYMOUS);
-            if let Request::Write(write) = &mut request {
-                write.flags |= open.sync_flags();
-            }
-            outcome = self.send(&root, &target, None, request).await;
-        }
-        match outcome {
+        match self.send(&internal(ctx), &target, None, request).await {
             Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE | Errno::ENODATA) => Ok(()),
             Err(failure) => Err(failure),
             Ok(_) => Ok(()),
@@ -406,14 +385,19 @@ const fn is_content(request: &Request) -> bool {
     matches!(request.kind().effect(), Effect::Contents) && !matches!(request, Request::CopyFileRange(_))
 }
 
-/// Turns an append into a write for the target, at the offset where the data went at the source. The mover may have
-/// copied that data already, so a second append would duplicate it. `None`: the request is not an append.
-fn append_in_place(request: &Request, open: Option<&OpenFd>, reply: &Reply) -> Option<Request> {
-    let (Request::Write(write), Reply::WriteReply(done)) = (request, reply) else { return None };
-    let open = open.filter(|open| open.appends())?;
-    let offset = done.post.size.saturating_sub(done.written.into());
-    let flags = write.flags | open.sync_flags();
-    Some(Write { fd: Fd::ANONYMOUS, offset, flags, ..write.clone() }.into())
+/// The request that repeats a change at the target of a move. It has the anonymous fd: one that was opened there would
+/// still lead to the removed copy of a move that has been given up and begun again, and a squashed root can open none.
+fn for_target(request: &Request, open: Option<&OpenFd>, reply: &Reply) -> Request {
+    let mut request = request.clone();
+    request.fd_mut().into_iter().for_each(|fd| *fd = Fd::ANONYMOUS);
+    if let (Request::Write(write), Reply::WriteReply(done), Some(open)) = (&mut request, reply, open) {
+        write.flags |= open.sync_flags();
+        // The mover may have copied the data already, so a second append would duplicate it.
+        if open.appends() {
+            write.offset = done.post.size.saturating_sub(done.written.into());
+        }
+    }
+    request
 }
 
 /// Whether the request must ask in its xdata for the attributes that show the phase of a move: its reply has none.

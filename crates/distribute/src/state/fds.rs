@@ -72,8 +72,8 @@ impl OpenFd {
         self.at.lock().sort_by_key(|(known, _)| Arc::ptr_eq(known, subvol));
     }
 
-    /// The subvolume that has last answered for the file. The file is also open at the target of a move, where it may be
-    /// incomplete. Once it is removed, no lookup tells the two apart.
+    /// The subvolume that has last answered for the file. The file may also be open at the target of a move, where it may
+    /// be incomplete. Once it is removed, no lookup tells the two apart.
     pub(crate) fn home(&self) -> Option<Arc<Subvol>> {
         self.at.lock().last().map(|(subvol, _)| Arc::clone(subvol))
     }

@@ -89,8 +89,12 @@ impl Mover {
     }
 
     async fn unlink_source(&self, name: &str) {
+        self.unlink(self.source, name).await;
+    }
+
+    async fn unlink(&self, at: usize, name: &str) {
         let unlink = Unlink { parent: self.dir, name: Bytes::from(name.to_owned()), flags: 0, xdata: None };
-        self.brick(self.source).fop(&self.ctx, unlink).await.unwrap();
+        self.brick(at).fop(&self.ctx, unlink).await.unwrap();
     }
 }
 
@@ -215,6 +219,21 @@ async fn a_squashed_client_writes_to_a_file_that_is_being_copied() {
     for brick in &volume.bricks {
         assert_eq!(std::fs::read(brick.root.join("d/f")).unwrap(), b"01XY456789");
     }
+}
+
+#[tokio::test]
+async fn a_write_reaches_the_copy_of_a_move_that_has_begun_again() {
+    let Some((volume, client, mover, fd)) = start().await else { return };
+    let file = (mover.gfid, fd);
+    mover.begin("f").await;
+    client.write(file, 0, "first").await.unwrap();
+    mover.set_mode(mover.source, 0o644).await;
+    mover.unlink(mover.target(), "f").await;
+    mover.begin("f").await;
+    mover.copy().await;
+    client.write(file, 5, "again").await.unwrap();
+    mover.end().await;
+    assert_eq!(std::fs::read(volume.bricks[mover.target()].root.join("d/f")).unwrap(), b"firstagain");
 }
 
 #[tokio::test]
