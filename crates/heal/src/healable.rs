@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use mortar_logic::heal::HealVerdict;
-use mortar_types::{ChildSet, Fops, Gfid, SubvolMap, Timespec};
+use mortar_types::{ChildSet, Fops, Gfid, SubvolId, SubvolMap, Timespec};
 use mortar_volume::pace::Slots;
 
 use crate::progress::Job;
@@ -62,8 +62,8 @@ pub trait Healable: Send + Sync + 'static {
     /// All inodes that the directory names on any brick.
     async fn survey(&self, dir: Gfid) -> Result<Survey, Error>;
 
-    /// Looks at an inode without a lock. `None`: it is healthy, or gone from every brick.
-    async fn judge(&self, gfid: Gfid) -> Option<Judgement>;
+    /// Looks at an inode of the index of `lister`, without a lock. `None`: it is healthy, or gone from every brick.
+    async fn judge(&self, gfid: Gfid, lister: SubvolId) -> Option<Judgement>;
 
     /// The file's modification time, if a client that holds its lock accounts for all of its marks.
     async fn written_at(&self, gfid: Gfid) -> Option<Timespec>;

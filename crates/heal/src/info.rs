@@ -35,7 +35,7 @@ pub struct Pending {
 /// Asks every brick of the set. A brick that is down or fails is reported as not connected.
 pub async fn info(set: &dyn Healable) -> Vec<BrickPending> {
     let session = Calls::with_pid(set, Pid::HEAL_INFO);
-    let mut judged: HashMap<Gfid, Option<Judgement>> = HashMap::new();
+    let mut judged: HashMap<Gfid, Judgement> = HashMap::new();
     let mut bricks = Vec::with_capacity(set.children().len());
     for (child, brick) in set.children().iter() {
         let gfids = if brick.is_up() { index::all_entries(&session, child).await.ok() } else { None };
@@ -43,8 +43,8 @@ pub async fn info(set: &dyn Healable) -> Vec<BrickPending> {
         let (session, known) = (&session, &judged);
         let describe = move |gfid: Gfid| async move {
             let judgement = match known.get(&gfid) {
-                Some(judgement) => judgement.clone(),
-                None => set.judge(gfid).await,
+                Some(judgement) => Some(judgement.clone()),
+                None => set.judge(gfid, child).await,
             };
             let path = if judgement.is_some() { find_path(session, child, gfid).await } else { None };
             (gfid, judgement, path)
@@ -54,7 +54,7 @@ pub async fn info(set: &dyn Healable) -> Vec<BrickPending> {
         let mut entries = Vec::new();
         for (gfid, judgement, path) in described {
             entries.extend(judgement.clone().map(|(verdict, why)| Pending { gfid, path, verdict, why }));
-            judged.insert(gfid, judgement);
+            judged.extend(judgement.map(|judgement| (gfid, judgement)));
         }
         bricks.push(BrickPending { child, connected, entries });
     }

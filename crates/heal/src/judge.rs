@@ -21,11 +21,12 @@ const NAMES_MAX: usize = 1024;
 /// How often an inode that has only a dirty mark is checked before it is reported as needing a heal.
 const LOOKS_MAX: usize = 3;
 
-/// `None`: nothing to report (healthy, or gone from every brick).
-pub(crate) async fn judge(session: &Session<'_>, gfid: Gfid) -> Option<Judgement> {
+/// `None`: nothing to report (healthy, or gone from every brick). That takes the word of the `listers`, whose indexes name
+/// the inode: they may be the only copies with marks.
+pub(crate) async fn judge(session: &Session<'_>, gfid: Gfid, listers: ChildSet) -> Option<Judgement> {
     let mut judged = None;
     for _ in 0..LOOKS_MAX {
-        judged = judge_once(session, gfid).await;
+        judged = judge_once(session, gfid, listers).await;
         // Marks and locks are not read atomically. Writes that began or ended in between look like those of a dead
         // client.
         if !matches!(judged, Some((HealVerdict::Heal, _))) {
@@ -35,12 +36,15 @@ pub(crate) async fn judge(session: &Session<'_>, gfid: Gfid) -> Option<Judgement
     judged
 }
 
-async fn judge_once(session: &Session<'_>, gfid: Gfid) -> Option<Judgement> {
+async fn judge_once(session: &Session<'_>, gfid: Gfid, listers: ChildSet) -> Option<Judgement> {
     let all = session.set.all().filter(|child| session.set.children[child].is_up());
     let before = locks(session, gfid, all).await;
     let looks = session.look(gfid).await;
-    looks.first()?;
     let answered = session.set.all().filter(|child| looks.get(child).is_some());
+    if !listers.minus(answered).minus(looks.missing()).is_empty() {
+        return Some((HealVerdict::HealPending, unanswered(&looks).or(Some(Error::NotAllUp))));
+    }
+    looks.first()?;
     let inspected = match inspect(session, gfid, &looks, answered).await {
         Ok(inspected) => inspected,
         Err(error @ Error::SplitBrain(_)) => return Some((HealVerdict::SplitBrain, Some(error))),

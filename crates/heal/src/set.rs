@@ -165,8 +165,8 @@ impl Healable for ReplicaSet {
         Survey::by_lookups(&Session::new(self), dir).await
     }
 
-    async fn judge(&self, gfid: Gfid) -> Option<Judgement> {
-        judge::judge(&Session::with_pid(self, Pid::HEAL_INFO), gfid).await
+    async fn judge(&self, gfid: Gfid, lister: SubvolId) -> Option<Judgement> {
+        judge::judge(&Session::with_pid(self, Pid::HEAL_INFO), gfid, ChildSet::only(lister)).await
     }
 
     /// Every copy must have one mark and one lock.

@@ -13,7 +13,7 @@ use mortar_logic::heal::data::Copy;
 use mortar_logic::heal::name::NameOnChild;
 use mortar_logic::heal::{HealVerdict, Resolve};
 use mortar_logic::shard::PIECES;
-use mortar_types::{Errno, FileType, Gfid, SubvolId, SubvolMap};
+use mortar_types::{ChildSet, Errno, FileType, Gfid, SubvolId, SubvolMap};
 
 use crate::entry::{self, Scope, seen};
 use crate::error::SplitBrain;
@@ -171,7 +171,7 @@ fn without_contents(rule: Resolve, copies: &SubvolMap<Option<Copy>>) -> Option<F
 async fn is_split(session: &Session<'_>, gfid: Gfid) -> bool {
     // Judge without the rule: with it, nothing would count as split-brain.
     let unruled = session.set.with_policy(Resolve::Leave);
-    let verdict = judge::judge(&Session::new(&unruled), gfid).await.map(|(verdict, _)| verdict);
+    let verdict = judge::judge(&Session::new(&unruled), gfid, ChildSet::NONE).await.map(|(verdict, _)| verdict);
     verdict.is_some_and(HealVerdict::is_split_brain)
 }
 

@@ -210,3 +210,25 @@ async fn a_removed_directory_does_not_take_along_what_was_moved_out_of_it() {
     assert_healed(&cluster);
     assert_eq!(files.read("to/sub/f").await.unwrap(), "new");
 }
+
+/// Admins and scripts take the next server down when all bricks are connected and list nothing.
+#[tokio::test]
+async fn heal_info_is_not_clean_whenever_the_only_brick_with_marks_stops_answering() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    let files = Files(&cluster.client.top);
+    files.create("a", b"one").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.down(1);
+    files.append("a", b" two").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.up(1);
+    for fops in 0..30 {
+        cluster.healer[0].cut_after(fops);
+        let told = info(&cluster.set()).await;
+        assert!(!told[0].connected || !told[0].entries.is_empty(), "after {fops} fops: {told:?}");
+        cluster.healer[0].mend();
+    }
+}
