@@ -63,6 +63,18 @@ fn a_full_disk_takes_marks() {
     }
 }
 
+/// On ext4, an xattr that is longer than a block gets the same error as one that meets a full disk.
+#[test]
+fn a_file_is_not_made_without_the_xattrs_of_its_request() {
+    let Some((_disk, brick)) = small_brick("a_file_is_not_made_without_the_xattrs_of_its_request") else { return };
+    let xdata =
+        Dict::new().with(keys::GFID_REQ, Value::Gfid(Gfid::random())).with("trusted.long", Value::ptr(vec![1; 5000]));
+    let (parent, name, xdata) = (Gfid::ROOT, "mail".into(), Some(xdata));
+    let mknod = mortar_types::fop::Mknod { parent, dev: 0, mode: 0o100_644, umask: 0, name, xdata };
+    assert_eq!(brick.call(mknod).err(), Some(Errno::ENOSPC));
+    assert!(!brick.root().join("mail").exists());
+}
+
 #[test]
 fn a_disk_without_free_inodes_takes_marks() {
     let Some((_disk, brick)) = small_brick("a_disk_without_free_inodes_takes_marks") else { return };

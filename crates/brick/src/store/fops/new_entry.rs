@@ -144,8 +144,7 @@ impl Creations<'_> {
         if let Some(times) = &times {
             attributes::set_mdata(&creation.inode, loc, times)?;
         }
-        store_request_keys(creation, loc, times.as_ref());
-        Ok(())
+        store_request_keys(creation, loc, times.as_ref())
     }
 
     /// Links a file that [`Self::dress`] has prepared: first its handle, then its name, so that the file appears
@@ -204,10 +203,18 @@ fn has_default_acl(parent: &Parent) -> Result<bool> {
 }
 
 /// Sets the request's keys as xattrs of the new inode: disperse, shard and distribute create their xattrs in this way.
-/// After the first failure only ACLs are still set; the fop does not fail (`posix-helpers.c:
-/// posix_entry_create_xattr_set`).
-fn store_request_keys(creation: &Creation<'_>, loc: Loc<'_>, times: Option<&Mdata>) {
-    let Some(xdata) = creation.xdata else { return };
+/// After the first key that is refused only ACLs are still set, and the fop does not fail (`posix-helpers.c:
+/// posix_entry_create_xattr_set`). It does fail for a full or broken disk: no mark would tell that this copy lacks a key.
+fn store_request_keys(creation: &Creation<'_>, loc: Loc<'_>, times: Option<&Mdata>) -> Result<()> {
+    let Some(xdata) = creation.xdata else { return Ok(()) };
+    let store = |key: &str, value: &[u8], mode| match xattr::set(loc, &key::to_bytes(key), value, mode) {
+        Ok(()) => Ok(true),
+        Err(errno @ (Errno::ENOSPC | Errno::EDQUOT | Errno::EIO | Errno::EROFS)) => Err(errno),
+        Err(errno) => {
+            tracing::debug!(gfid = %creation.gfid(), key, %errno, "a key of the request cannot be stored");
+            Ok(false)
+        }
+    };
     let acl = |key: &str| matches!(key, XATTR_ACL_ACCESS | XATTR_ACL_DEFAULT);
     let wanted = |key: &str| {
         is_stored_key(key)
@@ -219,17 +226,15 @@ fn store_request_keys(creation: &Creation<'_>, loc: Loc<'_>, times: Option<&Mdat
     let acls = xdata.iter().filter(|(key, _)| wanted(key) && acl(key));
     for (key, value) in plain {
         let Some(value) = stored_value(value) else { continue };
-        if let Err(errno) = xattr::set(loc, &key::to_bytes(key), &value, SetMode::Create) {
-            tracing::debug!(gfid = %creation.gfid(), key, %errno, "a key of the request cannot be stored");
+        if !store(key, &value, SetMode::Create)? {
             break;
         }
     }
     for (key, value) in acls {
         let Some(value) = stored_value(value) else { continue };
-        if let Err(errno) = xattr::set(loc, key.as_bytes(), &value, SetMode::Any) {
-            tracing::debug!(gfid = %creation.gfid(), key, %errno, "an ACL of the request cannot be stored");
-        }
+        store(key, &value, SetMode::Any)?;
     }
+    Ok(())
 }
 
 /// The guard of distribute: the parent's layout must be what the client thinks it is. Returns the guarding key, which is
