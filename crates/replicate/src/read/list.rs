@@ -1,7 +1,7 @@
 //! Listing a directory from one child, and going on at another one when that is lost.
 //!
-//! Offsets belong to one brick, so a listing stays with the child where it began. When that child is lost half-way, the listing
-//! starts again at another one and leaves out the names that the caller has had: it neither fails nor shows a name twice.
+//! Offsets belong to one brick, so a listing stays with the child where it began. When that child is lost half-way, even if it
+//! is back by now, the listing starts again at a good one and leaves out the names that the caller has had: it neither fails nor shows a name twice.
 //! A caller that goes back to an earlier offset has not had the names after it: a mount drops what it has fetched ahead.
 
 use std::sync::Arc;
@@ -21,9 +21,15 @@ use crate::scheme::{Fds, OpenFd};
 /// The progress of the listing of an open directory.
 #[derive(Default)]
 pub(crate) struct Listing {
-    /// The child whose offsets the caller has.
-    child: Option<SubvolId>,
+    lister: Option<Lister>,
     listed: Listed,
+}
+
+/// The child whose offsets the caller has. In a later epoch it may have missed names, or have another disk.
+#[derive(Clone, Copy)]
+struct Lister {
+    child: SubvolId,
+    epoch: u64,
 }
 
 pub(crate) struct Listings {
@@ -50,28 +56,18 @@ impl Listings {
             Some(open) => set_offset(&mut request, open.listing.lock().listed.resume(offset)),
             None => {}
         }
-        let lister = open.as_ref().and_then(|open| open.listing.lock().child);
-        let (mut reply, child) = match lister {
-            Some(child) => match self.fds.send_one(ctx, request.clone(), child, open.as_ref()).await {
-                Err(failure) if failure.errno == Errno::ENOTCONN && can_move(open.as_deref()) => {
-                    let moved = self.list_elsewhere(ctx, gfid, open.as_ref(), Some(child), &mut request).await?;
-                    if let Some(open) = &open {
-                        let listed = &mut open.listing.lock().listed;
-                        listed.outdate();
-                        listed.resume(offset);
-                    }
-                    moved
-                }
-                outcome => (outcome?, child),
-            },
-            // An offset without an open directory comes from the child that reads of this inode prefer.
-            None => self.list_elsewhere(ctx, gfid, open.as_ref(), None, &mut request).await?,
+        let mut lister = open.as_ref().and_then(|open| open.listing.lock().lister);
+        let (mut reply, child) = loop {
+            let (mut reply, from) = match lister {
+                Some(lister) => self.go_on(ctx, gfid, open.as_ref(), (lister, offset), &mut request).await?,
+                // An offset without an open directory comes from the child that reads of this inode prefer.
+                None => self.list_elsewhere(ctx, gfid, open.as_ref(), None, &request).await?,
+            };
+            let Some(next) = tidy(gfid, open.as_deref(), &mut reply) else { break (reply, from.child) };
+            set_offset(&mut request, next);
+            lister = Some(from);
         };
         *self.copies.inodes.get(gfid).listed.lock() = Some(Instant::now());
-        while let Some(next) = tidy(gfid, open.as_deref(), &mut reply) {
-            set_offset(&mut request, next);
-            reply = self.fds.send_one(ctx, request.clone(), child, open.as_ref()).await?;
-        }
         if let Reply::ReaddirpReply(reply) = &mut reply {
             reply.entries.iter_mut().for_each(|entry| strip_counters(&mut entry.xdata));
             self.distrust_entries(ctx, gfid, open.as_ref(), child, reply).await;
@@ -79,16 +75,39 @@ impl Listings {
         Ok(reply)
     }
 
-    /// Lists from a good child other than `lost`, and returns the reply with that child. Restarts at offset 0 if a
-    /// child was lost.
+    /// The next page from `lister`, or the first page of a new beginning for a caller that has got as far as `offset`.
+    async fn go_on(
+        &self,
+        ctx: &Context,
+        gfid: Gfid,
+        open: Option<&Arc<OpenFd>>,
+        (lister, offset): (Lister, u64),
+        request: &mut Request,
+    ) -> Outcome<(Reply, Lister)> {
+        let outcome = self.fds.send_one(ctx, request.clone(), lister.child, open).await;
+        // EBADFD: the directory was not there when the connection began, as on an exchanged disk.
+        let is_lost = outcome.as_ref().is_err_and(|failure| matches!(failure.errno, Errno::ENOTCONN | Errno::EBADFD));
+        let must_restart = is_lost || self.children.epoch(lister.child) != lister.epoch;
+        let Some(open) = open.filter(|open| must_restart && open.listing.lock().listed.is_whole()) else {
+            return Ok((outcome?, lister));
+        };
+        set_offset(request, 0);
+        let first = self.list_elsewhere(ctx, gfid, Some(open), is_lost.then_some(lister.child), request).await?;
+        let listed = &mut open.listing.lock().listed;
+        listed.outdate();
+        listed.resume(offset);
+        Ok(first)
+    }
+
+    /// Lists from a good child other than `lost`, and returns the reply with that child.
     async fn list_elsewhere(
         &self,
         ctx: &Context,
         gfid: Gfid,
         open: Option<&Arc<OpenFd>>,
         lost: Option<SubvolId>,
-        request: &mut Request,
-    ) -> Outcome<(Reply, SubvolId)> {
+        request: &Request,
+    ) -> Outcome<(Reply, Lister)> {
         let inode = self.copies.inodes.get(gfid);
         let known = match self.copies.is_nothing_pending(self.children.generation()) {
             Some(true) => self.copies.known(ctx, &inode, open).await?,
@@ -115,7 +134,6 @@ impl Listings {
         if let Some(lost) = lost {
             untried.remove(lost);
             tried.insert(lost);
-            set_offset(request, 0);
         }
         let mut last: Failure = Errno::ENOTCONN.into();
         let mut asked_again = false;
@@ -132,12 +150,13 @@ impl Listings {
             };
             untried.remove(child);
             tried.insert(child);
+            let lister = Lister { child, epoch: self.children.epoch(child) };
             match self.fds.send_one(ctx, request.clone(), child, open).await {
                 Ok(reply) => {
                     if let Some(open) = open {
-                        open.listing.lock().child = Some(child);
+                        open.listing.lock().lister = Some(lister);
                     }
-                    return Ok((reply, child));
+                    return Ok((reply, lister));
                 }
                 Err(failure) => last = failure,
             }
@@ -195,8 +214,4 @@ impl Listings {
 fn tidy(gfid: Gfid, open: Option<&OpenFd>, reply: &mut Reply) -> Option<u64> {
     let mut listing = open.map(|open| open.listing.lock());
     retain(reply, |entry| !is_hidden(gfid, &entry.name) && listing.as_mut().is_none_or(|it| it.listed.is_new(entry)))
-}
-
-fn can_move(open: Option<&OpenFd>) -> bool {
-    open.is_some_and(|open| open.listing.lock().listed.is_whole())
 }

@@ -234,3 +234,46 @@ async fn a_listing_does_not_vouch_for_a_name_in_split_brain() {
     }
     assert_eq!(listed_size(&reader, "a").await, None);
 }
+
+/// Lists `a` to `d` from brick 1, one name a page, and lets `event` happen after the first page.
+async fn listed_through(volume: &Volume, event: impl AsyncFnOnce(&Client)) -> Vec<Bytes> {
+    let client = volume.client_with(reads_second);
+    for name in ["a", "b", "c", "d"] {
+        client.file(name).await;
+    }
+    client.layer.quiesce().await;
+    let fd = client.fop(Opendir { gfid: Gfid::ROOT, xdata: None }).await.unwrap().fd;
+    let (mut names, mut offset, mut event) = (Vec::new(), 0, Some(event));
+    loop {
+        let page = client.fop(Readdirp { gfid: Gfid::ROOT, fd, offset, size: 201, xdata: None }).await.unwrap().entries;
+        let Some(last) = page.last() else { return names };
+        offset = last.entry.offset;
+        names.extend(page.into_iter().map(|entry| entry.entry.name));
+        if let Some(event) = event.take() {
+            event(&client).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_does_not_go_on_at_a_copy_that_has_been_away() {
+    let volume = Volume::new(2);
+    let names = listed_through(&volume, async |client| {
+        volume.bricks[1].set_up(false);
+        client.unlink(Gfid::ROOT, "c").await.unwrap();
+        client.layer.quiesce().await;
+        volume.bricks[1].set_up(true);
+        idle().await;
+    });
+    assert_eq!(names.await, ["a", "b", "d"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_goes_on_when_its_child_could_not_open_the_directory_again() {
+    let volume = Volume::new(2);
+    let names = listed_through(&volume, async |_| {
+        let refuses = |kind| if kind == FopKind::Readdirp { Fault::Fail(Errno::EBADFD) } else { Fault::None };
+        volume.bricks[1].set_plan(move |call| refuses(call.request.kind()));
+    });
+    assert_eq!(names.await, ["a", "b", "c", "d"]);
+}
