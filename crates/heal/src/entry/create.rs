@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mortar_logic::distribute::linkto;
 use mortar_logic::heal::undo::Correction;
 use mortar_logic::replicate::changelog::{Slot, TENTATIVE};
-use mortar_types::fop::{Link, Lookup, Mkdir, Mknod, Readlink, Rename, Symlink};
+use mortar_types::fop::{Link, Lookup, Mkdir, Mknod, Readlink, Rename, Symlink, Unlink};
 use mortar_types::{
     ChildSet, Context, Dict, Errno, FileType, FopKind, Gfid, Iatt, SubvolId, SubvolMap, TimeFlags, Value, keys,
 };
@@ -87,10 +87,13 @@ impl Maker<'_> {
                 // Set the times first: once the name exists, no mark would show that they are still wrong.
                 if kind == FileType::Directory {
                     self.session.raise_ctime(sink, &theirs, self.model.stat.ctime).await?;
-                    self.move_here(sink).await?;
+                    self.undo_if_crossed(sink, self.move_here(sink).await?).await?;
                     return Ok(Made::Moved);
                 }
-                if self.is_renamed(&theirs) && self.move_here(sink).await.is_ok() {
+                if self.is_renamed(&theirs)
+                    && let Ok(moved) = self.move_here(sink).await
+                {
+                    self.undo_if_crossed(sink, moved).await?;
                     if !self.session.is_complete() {
                         cov_mark::hit!(rename_is_completed_without_a_copy);
                     }
@@ -101,6 +104,7 @@ impl Maker<'_> {
                 self.link(sink, &theirs).await?;
                 // Only an inode's last name is ever parked, so an inode with another name in this batch is not parked.
                 if beside.is_none() {
+                    self.unlink_if_crossed(sink, &theirs).await?;
                     unpark(self.session, gfid, sink).await?;
                 }
                 Ok(Made::Linked)
@@ -182,8 +186,8 @@ impl Maker<'_> {
         self.session.raise_ctime_and(sink, theirs, self.model.stat.ctime, request).await.map(drop)
     }
 
-    /// Moves the inode to this name on a sink that has it parked, or still under its old name.
-    async fn move_here(&self, sink: SubvolId) -> Result<(), Error> {
+    /// Moves the inode to this name on a sink that has it parked, or still under its old name. Returns that move.
+    async fn move_here(&self, sink: SubvolId) -> Result<Rename, Error> {
         let gfid = self.model.stat.gfid;
         let (old_parent, old_name) = if is_parked(self.session, sink, gfid).await? {
             (self.session.set.parking_gfid(), parked_name(gfid))
@@ -196,28 +200,51 @@ impl Maker<'_> {
         let request =
             Rename { old_parent, new_parent: self.dir, old_name, new_name: self.name.clone(), xdata: Some(internal()) };
         match self.session.call(sink, request.clone()).await {
-            Ok(_) => self.undo_if_crossed(sink, request).await,
+            Ok(_) => Ok(request),
             // The new parent is still inside this directory on the sink. The directories in between must move first.
             Err(failure) if failure.errno == Errno::EINVAL => Err(Error::WaitsForMove(sink)),
             Err(failure) => Err(Error::fop(sink, FopKind::Rename, failure.errno)),
         }
     }
 
-    /// Takes a directory's move back if the heal of its former parent has moved the model the other way: the copies would
-    /// swap places, and both heals would clear their marks. Both look after their move, so the later one sees it.
+    /// Takes a move back if the heal of the former parent has meanwhile given that name to the model. The copies would
+    /// differ, and both heals would clear their marks. Both look after their change, so the later one sees it.
     async fn undo_if_crossed(&self, sink: SubvolId, moved: Rename) -> Result<(), Error> {
-        if !self.model.stat.is_dir() || [self.dir, self.session.set.parking_gfid()].contains(&moved.old_parent) {
+        if [self.dir, self.session.set.parking_gfid()].contains(&moved.old_parent) {
             return Ok(());
         }
-        let lookup = Lookup { gfid: Gfid::NULL, parent: self.dir, flags: 0, name: self.name.clone(), xdata: None };
-        match self.session.must(self.from, lookup).await {
-            Err(Error::Fop { errno: Errno::ENOENT, .. }) => {}
-            found => return found.map(drop),
+        // A directory loses its other name then, and a file may keep it.
+        let is_crossed = match self.model.stat.is_dir() {
+            true => !self.has_model(self.dir, self.name).await?,
+            false => self.has_model(moved.old_parent, &moved.old_name).await?,
+        };
+        if !is_crossed {
+            return Ok(());
         }
         let Rename { old_parent: new_parent, old_name: new_name, new_parent: old_parent, new_name: old_name, xdata } =
             moved;
         self.session.must(sink, Rename { old_parent, new_parent, old_name, new_name, xdata }).await?;
         Err(Error::WaitsForMove(sink))
+    }
+
+    /// As [`Self::undo_if_crossed`], for a link. A heal moves only files that have one name.
+    async fn unlink_if_crossed(&self, sink: SubvolId, theirs: &Iatt) -> Result<(), Error> {
+        if [theirs.nlink, self.model.stat.nlink] != [1, 1] || self.has_model(self.dir, self.name).await? {
+            return Ok(());
+        }
+        cov_mark::hit!(link_crosses_a_move);
+        let xdata = Some(internal().with(keys::KEEP_LAST_NAME, Value::Int(1)));
+        self.session.must(sink, Unlink { parent: self.dir, name: self.name.clone(), flags: 0, xdata }).await?;
+        Err(Error::WaitsForMove(sink))
+    }
+
+    /// Whether a name leads to the model on its own copy.
+    async fn has_model(&self, parent: Gfid, name: &Bytes) -> Result<bool, Error> {
+        let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
+        match self.session.must(self.from, lookup).await {
+            Err(Error::Fop { errno: Errno::ENOENT | Errno::ESTALE, .. }) => Ok(false),
+            found => Ok(found?.stat.gfid == self.model.stat.gfid),
+        }
     }
 
     /// Makes the inode with the good copy's mode and change time, which then need no heal. The owner is set later,

@@ -332,22 +332,38 @@ async fn a_half_made_rename_between_directories_leaves_a_name() {
     }
 }
 
-/// The heal of the new parent runs between any two requests that the heal of the old one sends to the copy with the rename.
 #[tokio::test]
 async fn two_heals_do_not_move_a_directory_in_opposite_directions() {
+    cross_heals(async |files| files.mkdir("from/x").await.unwrap(), 0).await;
+}
+
+/// The heal of the old parent follows the copy without the rename, and links the file.
+#[tokio::test]
+async fn a_heal_does_not_link_a_name_that_another_one_has_moved_away() {
+    cross_heals(async |files| files.create("from/x", b"mail").await.unwrap(), 1).await;
+}
+
+/// `from/x` is renamed on the second copy only, which has `missed` other changes of `from`. The heal of the new parent runs
+/// between any two requests that the heal of the old one sends to that copy.
+async fn cross_heals(make: impl AsyncFn(&Files<'_>), missed: u32) {
     if !crate::can_run() {
         return;
     }
     for fops in 0.. {
         let cluster = Cluster::new(2);
         let files = Files(&cluster.client.top);
-        for dir in ["from", "to", "from/x"] {
+        for dir in ["from", "to"] {
             files.mkdir(dir).await.unwrap();
         }
+        make(&files).await;
         let (from, to) = (files.stat("from").await.unwrap().gfid, files.stat("to").await.unwrap().gfid);
         cluster.client.replicate.quiesce().await;
         let one_copy: Arc<dyn Fops> = Utime::new("one".to_owned(), false, cluster.bricks[1].connect());
         Files(&one_copy).rename("from/x", "to/x").await.unwrap();
+        let mark = Value::ptr(Changelog::in_slot(Slot::Entry, missed).to_bytes().to_vec());
+        let dict = Some(Dict::new().with("trusted.afr.v-client-1", mark));
+        let accuse = Xattrop { gfid: from, op: XattropOp::AddArray, dict, xdata: None };
+        Fops::call(&*cluster.healer[0], &Context::default(), accuse.into()).await.unwrap();
         let other = cluster.set_over(&[0, 1].map(|at| cluster.bricks[at].connect()));
         let (met, mut has_met) = tokio::sync::oneshot::channel();
         cluster.healer[1].interpose(fops, async move {
@@ -355,10 +371,11 @@ async fn two_heals_do_not_move_a_directory_in_opposite_directions() {
             met.send(()).unwrap();
         });
         let _ = mortar_heal::entry::heal_name(&mortar_heal::Session::new(&cluster.set()), from, &"x".into()).await;
-        let places = [0, 1].map(|at| ["from/x", "to/x"].map(|path| cluster.bricks[at].root.join(path).exists()));
-        assert!(places[0] == places[1] && places[0].contains(&true), "after {fops} requests: {places:?}");
         if has_met.try_recv().is_err() {
+            assert!(fops > 0);
             break;
         }
+        let places = [0, 1].map(|at| ["from/x", "to/x"].map(|path| cluster.bricks[at].root.join(path).exists()));
+        assert!(places[0] == places[1] && places[0].contains(&true), "after {fops} requests: {places:?}");
     }
 }
