@@ -232,7 +232,6 @@ impl Maker<'_> {
         if [theirs.nlink, self.model.stat.nlink] != [1, 1] || self.has_model(self.dir, self.name).await? {
             return Ok(());
         }
-        cov_mark::hit!(link_crosses_a_move);
         let xdata = Some(internal().with(keys::KEEP_LAST_NAME, Value::Int(1)));
         self.session.must(sink, Unlink { parent: self.dir, name: self.name.clone(), flags: 0, xdata }).await?;
         Err(Error::WaitsForMove(sink))

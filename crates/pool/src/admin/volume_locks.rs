@@ -4,7 +4,9 @@
 //! it first takes a lease on every member that answers. Two commands that can write to the log have a member in common.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::Router;
@@ -26,6 +28,8 @@ use crate::mortard::Mortard;
 
 /// The lock of a command whose daemon has died ends after this time.
 const LEASE: Duration = Duration::from_secs(10);
+/// How long a member remembers a lease that has ended, for a daemon that only stands still.
+const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 3600);
 const RENEWED_EVERY: Duration = Duration::from_secs(2);
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Half of the time that the command line waits for an answer.
@@ -64,19 +68,31 @@ struct Unlock {
 }
 internal_operation!(Unlock, "internal/unlock-volume" -> ());
 
-/// The leases that this member has granted, each with its end.
+/// The leases that this member has granted.
 #[derive(Default)]
-pub(crate) struct VolumeLocks(Mutex<BTreeMap<Uuid, (Scope, Instant)>>);
+pub(crate) struct VolumeLocks(Mutex<BTreeMap<Uuid, Lease>>);
+
+struct Lease {
+    scope: Scope,
+    end: Instant,
+    /// Another command has got a lease after the end of this one, so it cannot be renewed.
+    is_overtaken: bool,
+}
 
 impl VolumeLocks {
     fn grant(&self, Lock { command, scope }: Lock, now: Instant) -> bool {
         let mut leases = self.0.lock();
-        leases.retain(|holder, (_, end)| *holder != command && *end > now);
-        let is_free = !leases.values().any(|(held, _)| held.overlaps(&scope));
-        if is_free {
-            leases.insert(command, (scope, now + LEASE));
+        leases.retain(|_, lease| now < lease.end + REMEMBERED_FOR);
+        let is_in_the_way = |(holder, lease): (&Uuid, &Lease)| match *holder == command {
+            true => lease.is_overtaken,
+            false => now < lease.end && lease.scope.overlaps(&scope),
+        };
+        if leases.iter().any(is_in_the_way) {
+            return false;
         }
-        is_free
+        leases.values_mut().filter(|lease| lease.scope.overlaps(&scope)).for_each(|lease| lease.is_overtaken = true);
+        leases.insert(command, Lease { scope, end: now + LEASE, is_overtaken: false });
+        true
     }
 }
 
@@ -105,37 +121,65 @@ where
 /// Runs `work` under the lock. Once begun, it runs to its end even if the caller goes away, as after Ctrl-C.
 ///
 /// # Errors
-/// Those of `work`, or that another command keeps the lock for too long.
+/// Those of `work`, or that another command keeps the lock for too long or has taken it over.
 pub(super) async fn hold<T: Send + 'static>(
     node: Arc<Node>,
     scope: Scope,
     work: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Result<T, Error> {
-    let lock = acquire(&node, scope).await?;
+    let (lock, asked) = acquire(&node, scope).await?;
     let running = audit::spawn(async move {
-        let renewing = async {
-            loop {
-                sleep(RENEWED_EVERY).await;
-                ask_all(&node, &lock).await;
-            }
-        };
-        let done = tokio::select! {
-            done = work => done,
-            never = renewing => never,
-        };
+        let renew = || async { ask_all(&node, &lock).await.iter().all(Option::is_some) };
+        let done = while_leased(asked, renew, work).await;
         ask_all(&node, &Unlock { command: lock.command }).await;
-        done
+        done.unwrap_or_else(|| {
+            let volume = &lock.scope.volume;
+            let message = format!(
+                "The command was held up, and another one has begun on {volume} meanwhile. \
+                 Check `mortar volume info {volume}`, and run it again."
+            );
+            Err(Error::new(ErrorKind::Conflict, message))
+        })
     });
     running.await.map_err(Error::internal)?
 }
 
-async fn acquire(node: &Node, scope: Scope) -> Result<Lock, Error> {
+/// Runs `work` only while the lease that was `asked` for lasts. If that has run out, as for a daemon that stood still,
+/// `work` waits for a renewal. `None` if that is refused.
+async fn while_leased<T, R>(asked: Instant, renew: impl Fn() -> R, work: impl Future<Output = T>) -> Option<T>
+where
+    R: Future<Output = bool>,
+{
+    let (end, mut work) = (Mutex::new(asked + LEASE), std::pin::pin!(work));
+    let renewing = async {
+        loop {
+            sleep(RENEWED_EVERY).await;
+            let asked = Instant::now();
+            if renew().await {
+                *end.lock() = asked + LEASE;
+            } else if asked >= *end.lock() {
+                return;
+            }
+        }
+    };
+    let leased = poll_fn(|cx| if Instant::now() < *end.lock() { work.as_mut().poll(cx) } else { Poll::Pending });
+    tokio::select! {
+        // In this order, because nothing else wakes `work` after a late renewal.
+        biased;
+        () = renewing => None,
+        done = leased => Some(done),
+    }
+}
+
+/// The lock, and when it was asked for.
+async fn acquire(node: &Node, scope: Scope) -> Result<(Lock, Instant), Error> {
     let (lock, began) = (Lock { command: Uuid::new_v4(), scope }, Instant::now());
     while began.elapsed() < WAIT_MAX {
+        let asked = Instant::now();
         if let Some(applied) = ask_all(node, &lock).await.into_iter().collect::<Option<Vec<u64>>>() {
             // The command must see what the one before it has changed.
             node.reach(applied.into_iter().max().unwrap_or_default()).await;
-            return Ok(lock);
+            return Ok((lock, asked));
         }
         // Two commands may each have got some of the members.
         ask_all(node, &Unlock { command: lock.command }).await;
@@ -178,5 +222,24 @@ mod tests {
         assert!(locks.grant(lock(1, "mail", "/srv/a"), now + LEASE / 2));
         assert!(!locks.grant(lock(2, "mail", "/srv/b"), now + LEASE));
         assert!(locks.grant(lock(2, "mail", "/srv/b"), now + 2 * LEASE));
+    }
+
+    #[test]
+    fn a_lease_that_has_ended_is_renewed_unless_another_came_between() {
+        let (locks, now) = (VolumeLocks::default(), Instant::now());
+        assert!(locks.grant(lock(1, "mail", "/srv/a"), now));
+        assert!(locks.grant(lock(1, "mail", "/srv/a"), now + 2 * LEASE));
+        assert!(locks.grant(lock(2, "mail", "/srv/b"), now + 4 * LEASE));
+        assert!(!locks.grant(lock(1, "mail", "/srv/a"), now + 6 * LEASE));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_command_without_a_lease_waits_for_its_renewal() {
+        for is_renewed in [true, false] {
+            let asked = Instant::now();
+            sleep(LEASE).await;
+            let done = while_leased(asked, || async move { is_renewed }, async { asked.elapsed() }).await;
+            assert_eq!(done, is_renewed.then_some(LEASE + RENEWED_EVERY));
+        }
     }
 }
