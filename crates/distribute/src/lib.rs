@@ -42,6 +42,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use mortar_client::unbroken::Unbroken;
 use mortar_types::{Abilities, Context, Effect, Errno, Exclusivity, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::dispatch::Dispatch;
@@ -59,6 +60,9 @@ pub use state::fds::FDS_END;
 /// A mount that is not absent takes up new subvolumes within this time.
 pub const OTHERS_FOLLOW_WITHIN: Duration = Duration::from_millis(1500);
 
+/// A mount that is not absent has stopped using removed subvolumes within this time, also for the calls that were under way.
+const OTHERS_LEAVE_WITHIN: Duration = OTHERS_FOLLOW_WITHIN.saturating_add(Duration::from_secs(1));
+
 /// The distribute layer.
 pub struct Distribute {
     name: String,
@@ -67,6 +71,9 @@ pub struct Distribute {
     directories: Arc<Directories>,
     events: Arc<Events>,
     dispatch: Arc<Dispatch>,
+    /// Until when other mounts may use subvolumes that were removed under this one. They would find a removed directory
+    /// there, and make it again on the others.
+    shrinks_until: Mutex<Option<Instant>>,
     runtime: tokio::runtime::Handle,
 }
 
@@ -90,11 +97,21 @@ impl Distribute {
         for subvol in &all {
             events.follow(subvol);
         }
-        Arc::new(Self { name, members, memories, directories, events, dispatch, runtime })
+        Arc::new(Self {
+            name,
+            members,
+            memories,
+            directories,
+            events,
+            dispatch,
+            shrinks_until: Mutex::default(),
+            runtime,
+        })
     }
 
     /// Takes over from the layer that this one replaces: its unsynced names, the removals that it has not completed,
     /// where its removed open files are, and which subvolumes are new. Nothing is put on those for [`OTHERS_FOLLOW_WITHIN`].
+    /// If subvolumes have left, RMDIR waits for the other mounts.
     pub fn inherit(&self, before: &Self) {
         let old = before.members.set();
         for (id, subvol) in self.members.set().iter() {
@@ -105,6 +122,8 @@ impl Distribute {
             }
         }
         let set = self.members.set();
+        let shrunk = (set.len() < old.len()).then(|| Instant::now() + OTHERS_LEAVE_WITHIN);
+        *self.shrinks_until.lock() = shrunk.or_else(|| *before.shrinks_until.lock());
         for (gfid, home) in before.dispatch.files.fds.nameless() {
             if let Some(home) = set.by_name(&home.name) {
                 self.memories.inodes.insert(gfid, state::memory::Location::File(Arc::clone(set.get(home))));
@@ -158,6 +177,11 @@ impl Drop for Distribute {
 #[async_trait]
 impl Fops for Distribute {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        let shrinks_until = if matches!(request, Request::Rmdir(_)) { *self.shrinks_until.lock() } else { None };
+        if let Some(until) = shrinks_until.filter(|until| Instant::now() < *until) {
+            cov_mark::hit!(rmdir_waits_until_all_have_left_removed_bricks);
+            tokio::time::sleep_until(until).await;
+        }
         let set = self.members.set();
         if let Some(only) = self.members.hands_through(&set, &request) {
             return single::call(only, ctx, request).await;
