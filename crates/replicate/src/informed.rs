@@ -42,13 +42,17 @@ impl Changelogs {
     }
 
     pub(crate) async fn reports_on(&self, gfid: Gfid, copies: ChildSet) -> Reports {
+        self.reports(&self.look_on(gfid, copies).await)
+    }
+
+    /// Looks an inode up on `copies`, with its counters.
+    pub(crate) async fn look_on(&self, gfid: Gfid, copies: ChildSet) -> Replies<LookupReply> {
         let mut xdata = Dict::new();
         self.keys.request(&mut xdata);
         let (parent, name) = (Gfid::NULL, Bytes::new());
         let lookup = Lookup { gfid, parent, flags: 0, name, xdata: Some(xdata) };
         let ctx = Context::internal(Context::default().pid);
-        let replies = self.children.broadcast(&ctx, copies, &lookup.into()).await;
-        self.reports(&typed(replies))
+        typed(self.children.broadcast(&ctx, copies, &lookup.into()).await)
     }
 
     /// Reads the counters from the replies to a lookup by gfid.

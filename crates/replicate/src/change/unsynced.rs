@@ -252,7 +252,13 @@ impl Unsynced {
     ) -> (ChildSet, Outcome<Reply>) {
         let replies = self.fds.send(ctx, request, up, fd).await;
         let synced = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
-        let outcome = self.children.check_quorum(synced).and_then(|()| synced_everywhere(replies));
+        let gone = mortar_set::locks::gone(&replies);
+        let outcome = match self.children.check_quorum(synced) {
+            Ok(()) => synced_everywhere(replies),
+            // Another client has removed the directory. Fewer copies may only have missed its creation.
+            Err(_) if 2 * gone.len() > self.children.len() => Err(Errno::ESTALE.into()),
+            Err(failure) => Err(failure),
+        };
         (synced, outcome)
     }
 

@@ -121,3 +121,30 @@ async fn a_lock_does_not_outlive_a_layer_that_is_replaced() {
     super::idle().await;
     volume.assert_clean(&[&["f"]]);
 }
+
+/// The other client stands for two: one that has the second name, and one that it waits for on a third brick.
+#[tokio::test(start_paused = true)]
+async fn a_rename_does_not_keep_its_first_name_while_the_holder_of_the_second_needs_it() {
+    cov_mark::check!(rename_gives_its_first_name_back);
+    let volume = Volume::new(2);
+    let client = volume.client();
+    client.file("a").await;
+    idle().await;
+    let other: Arc<dyn Fops> = volume.bricks[0].connect();
+    let lock = async |name: &'static str, cmd| {
+        let (name, domain) = (Some(Bytes::from(name)), Bytes::from("v-replicate-0"));
+        let request = Entrylk { gfid: Gfid::ROOT, cmd, kind: EntrylkType::Write, name, domain, xdata: None };
+        other.fop(&Context { lk_owner: LkOwner::from_u64(1), ..Context::default() }, request).await.unwrap();
+    };
+    lock("b", EntrylkCmd::Lock).await;
+    let circle = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        lock("a", EntrylkCmd::Lock).await;
+        lock("a", EntrylkCmd::Unlock).await;
+        lock("b", EntrylkCmd::Unlock).await;
+    };
+    let both = async { tokio::join!(client.rename((Gfid::ROOT, "a"), (Gfid::ROOT, "b")), circle).0 };
+    tokio::time::timeout(Duration::from_secs(5), both).await.unwrap().unwrap();
+    idle().await;
+    volume.assert_clean(&[&["b"]]);
+}

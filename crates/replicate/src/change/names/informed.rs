@@ -8,12 +8,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use mortar_logic::distribute::linkto;
 use mortar_logic::replicate::informed::{self, PresenceReport};
 use mortar_set::all_children::{Replies, outcomes};
 use mortar_set::children::Children;
-use mortar_set::locks::is_gone;
-use mortar_types::fop::{Lookup, Readdir};
-use mortar_types::{ChildSet, Context, Errno, Fd, Gfid, Outcome, Reply, Request};
+use mortar_set::locks::{gone, is_gone};
+use mortar_types::fop::{Lookup, Mknod, Readdir};
+use mortar_types::{ChildSet, Context, Errno, Fd, FileType, Gfid, Outcome, Reply, Request, keys};
 
 use super::{Plan, stat_of};
 use crate::read::copies::{BELIEVED_FOR, Copies};
@@ -189,6 +190,32 @@ impl Informed {
             having
         } else {
             targets
+        }
+    }
+
+    /// The copies that a request for a link file is sent to. A copy that has the real file gives the name to it, where the
+    /// others make an empty one, and no mark would tell which is right. So the side that has missed the file's move is
+    /// left out, and then accused.
+    pub(crate) async fn for_link_file(&self, request: &Request, targets: ChildSet) -> ChildSet {
+        let Request::Mknod(Mknod { mode, xdata: Some(xdata), .. }) = request else { return targets };
+        let is_link_file = *mode == FileType::Regular.mode_bits() | linkto::MODE && xdata.contains(keys::INTERNAL_FOP);
+        let Some(gfid) = xdata.get_gfid(keys::GFID_REQ).filter(|_| is_link_file) else { return targets };
+        if targets.len() < 2 || self.copies.is_nothing_pending(self.children.generation()) == Some(true) {
+            return targets;
+        }
+        let changelogs = &self.copies.changelogs;
+        let replies = Box::pin(changelogs.look_on(gfid, targets)).await;
+        let having = replies.select(|_, reply| matches!(reply, Some(Ok(reply)) if !linkto::may_be_link(&reply.stat)));
+        let lacking = gone(&replies);
+        if having.is_empty() || lacking.is_empty() {
+            return targets;
+        }
+        cov_mark::hit!(link_file_meets_its_file_on_some_copies);
+        let informed = Box::pin(changelogs.find_informed(gfid, &changelogs.reports(&replies))).await;
+        match (informed.and(having).is_empty(), informed.and(lacking).is_empty()) {
+            (true, false) => targets.minus(having),
+            (false, true) => targets.minus(lacking),
+            _ => targets,
         }
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use mortar_logic::replicate::changelog::{Changelog, Slot, TENTATIVE};
 use mortar_logic::replicate::informed::PresenceReport;
 use mortar_logic::replicate::refusal::InformedRefusal;
@@ -235,20 +236,19 @@ impl NameMarks {
                 }
             }
             Mark::Accuse(missed) => {
-                // The new name of a rename comes first, and no failure skips a directory. With an accusation in the old
-                // directory alone, a heal could remove the file from both.
-                let mut outcome: Outcome<()> = Ok(());
-                for (parent, xdata) in self.marked_places(plan, keys::XATTROP_ENTRY_CREATE).into_iter().rev() {
-                    if outcome.is_err() {
-                        cov_mark::hit!(missed_rename_is_recorded_after_a_failure);
-                    }
+                // Both directories of a rename at once: if this client is cut off in between, the heal may keep both
+                // names. The new one first: with an accusation in the old one alone, it could keep neither.
+                let accuse = |(parent, xdata)| {
                     self.inodes.get(parent).distrust_data(*missed);
                     let lower = marks.lowering(verdict.done);
-                    let recorded = self.changelogs.mark(parent, verdict.done, *missed, Slot::Entry, lower, xdata).await;
-                    let checked = self.changelogs.must_be_recorded(&recorded);
-                    outcome = outcome.and(checked);
-                }
-                outcome.inspect_err(|_| self.doubt_names(plan))?;
+                    self.changelogs.mark(parent, verdict.done, *missed, Slot::Entry, lower, xdata)
+                };
+                let recorded =
+                    join_all(self.marked_places(plan, keys::XATTROP_ENTRY_CREATE).into_iter().rev().map(accuse)).await;
+                recorded.iter().try_for_each(|marked| self.changelogs.must_be_recorded(marked)).inspect_err(|_| {
+                    cov_mark::hit!(missed_change_of_names_cannot_be_recorded);
+                    self.doubt_names(plan);
+                })?;
             }
             Mark::StayDirty => {
                 let mut is_recorded = !verdict.done.is_empty();

@@ -53,6 +53,9 @@ use undo::Undo;
 /// gives mounts 1.5 s to follow, and a failover takes less.
 const MAY_GROW_WITHIN: Duration = Duration::from_millis(1400);
 
+/// How long a rename first waits for its second name in a directory while it holds the other one.
+const SECOND_NAME_AWAITED_FOR: Duration = Duration::from_millis(500);
+
 /// A change that is locked, and marked where that is needed.
 struct LockedNames {
     /// Held until the change is settled.
@@ -221,6 +224,7 @@ impl NameChanges {
         if self.informed.is_removed(plan, targets, refused).await {
             targets = ChildSet::NONE;
         }
+        targets = self.informed.for_link_file(request, targets).await;
         let (quorum, takes_away) = (self.children.quorum, takes_away(request));
         let informed = if takes_away { self.informed.lately(plan).await } else { self.informed.remembered(plan) };
         let others = targets.minus(self.last_names.that_keep_contents(plan, request, targets).await);
@@ -290,10 +294,6 @@ impl NameChanges {
 
     async fn lock(&self, gates: &[(Gfid, Name)]) -> Outcome<Vec<(Gfid, NameLock)>> {
         debug_assert!(gates.is_sorted(), "names are locked in one order, so that clients do not wait in a circle");
-        let mut locks = Vec::with_capacity(gates.len());
-        // Both names of a rename are locked by one owner. The bricks let a lock holder overtake a client that waits for the whole
-        // directory; otherwise that client would wait for the first name while the second name waits behind that client.
-        let owner = self.locks.locker.new_owner();
         let mut gates = Cow::Borrowed(gates);
         if gates.len() > 1 {
             // All clients lock in the order of the volume's gfids, whichever directory they mount.
@@ -302,18 +302,50 @@ impl NameChanges {
                 gates.to_mut().sort_by_key(|(gfid, _)| if gfid.is_root() { root } else { *gfid });
             }
         }
-        for (gfid, name) in gates.iter() {
+        let mut patience = SECOND_NAME_AWAITED_FOR;
+        loop {
+            if let Some(locks) = self.lock_in_order(&gates, patience).await? {
+                return Ok(locks);
+            }
+            patience *= 2;
+        }
+    }
+
+    /// `None`, with nothing locked, if a second name in one directory takes longer than `patience`. Its holder may wait for a
+    /// client that has the whole directory on a brick which this one lacks, and that waits for the first name on another.
+    async fn lock_in_order(
+        &self,
+        gates: &[(Gfid, Name)],
+        patience: Duration,
+    ) -> Outcome<Option<Vec<(Gfid, NameLock)>>> {
+        let mut locks: Vec<(Gfid, NameLock)> = Vec::with_capacity(gates.len());
+        // Both names of a rename are locked by one owner. The bricks let a lock holder overtake a client that waits for the whole
+        // directory; otherwise that client would wait for the first name while the second name waits behind that client.
+        let owner = self.locks.locker.new_owner();
+        for (gfid, name) in gates {
+            if joins_kept(&locks, *gfid) {
+                continue;
+            }
             let name = match name {
                 Name::All => None,
                 Name::One(name) => Some(name.clone()),
             };
-            if !joins_kept(&locks, *gfid) {
-                let first = locks.iter().find(|(locked, _)| locked == gfid).map(|(_, lock)| lock);
-                let lock = self.locks.hold_name(&self.inodes.get(*gfid), name, &owner, first).await?;
-                locks.push((*gfid, lock));
-            }
+            let first = locks.iter().find(|(locked, _)| locked == gfid).map(|(_, lock)| lock.valid());
+            let dir = self.inodes.get(*gfid);
+            let mut locking = std::pin::pin!(self.locks.hold_name(&dir, name, &owner, first));
+            let lock = if first.is_none() {
+                locking.await
+            } else if let Ok(lock) = tokio::time::timeout(patience, &mut locking).await {
+                lock
+            } else {
+                cov_mark::hit!(rename_gives_its_first_name_back);
+                drop(locks);
+                // A lock that was left half taken would hold up every later change of the name.
+                return locking.await.map(|_| None);
+            };
+            locks.push((*gfid, lock?));
         }
-        Ok(locks)
+        Ok(Some(locks))
     }
 }
 

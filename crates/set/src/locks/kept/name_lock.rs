@@ -76,24 +76,21 @@ impl<S: Scheme> Drop for OwnLock<S> {
 }
 
 impl<S: Scheme> KeptLocks<S> {
-    /// Locks a name (`None`: all names) of a directory for one operation, which uses `owner` for all of its names. `first`: the lock
-    /// that the operation already has in the directory. The second name is locked on the same children only: on a child that
+    /// Locks a name (`None`: all names) of a directory for one operation, which uses `owner` for all of its names. `first`: where
+    /// the operation already has a lock in the directory. The second name is locked on the same children only: on a child that
     /// was away, another client may hold it and wait for the first name elsewhere.
     pub async fn hold_name(
         self: &Arc<Self>,
         inode: &Arc<S::Inode>,
         name: Option<bytes::Bytes>,
         owner: &LkOwner,
-        first: Option<&NameLock<S>>,
+        first: Option<ChildSet>,
     ) -> Outcome<NameLock<S>> {
         if let HoldOutcome::Hold(hold) = self.hold(inode, LockKind::Entry, None).await? {
             return Ok(NameLock::Kept(hold));
         }
         let call = LockCall { gfid: S::gfid(inode), target: Target::Entry(name), owner: owner.clone(), fd: None };
-        let among = match first {
-            Some(first @ NameLock::Own(_)) => first.valid(),
-            _ => self.children.everybody(),
-        };
+        let among = first.unwrap_or_else(|| self.children.everybody());
         if first.is_some() && !self.children.up().minus(among).is_empty() {
             cov_mark::hit!(second_name_is_not_locked_on_a_returned_brick);
         }
