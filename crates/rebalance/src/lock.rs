@@ -8,7 +8,8 @@
 //! the write of that data to the target. Without it, a block that was read before a client's write could reach the
 //! target after that write. Together with the lock for attributes, it ensures that nothing of the file changes.
 //!
-//! The copy becomes the file under [`keys::HANDOVER_DOMAIN`], so that no application's lock stays behind at the source.
+//! The copy becomes the file under [`keys::HANDOVER_DOMAIN`], so that no application's lock stays behind at the source,
+//! and no change of attributes.
 //!
 //! The base of a sharded file also moves under the clients' lock for its size. Otherwise one client could hold that lock
 //! at the source and another one at the target, and both would append at the same offset.

@@ -313,27 +313,27 @@ impl<'a> Move<'a> {
     async fn mark_and_copy(&mut self, look: FileState) -> Result<Moved, Failed> {
         // The lookup has returned the whole content, and it is still current if writers are stopped.
         let whole = look.content.clone().filter(|_| self.stopped && !look.has_holes());
-        let look = match whole {
+        let copied = match whole {
             Some(content) => self.copy_small(look, &content).await,
             None => match self.mark(&look).await {
                 Ok(()) => self.copy_and_check().await,
                 Err(error) => Err(error),
             },
         };
-        let look = look.map_err(Failed::Before)?;
+        copied.map_err(Failed::Before)?;
         if self.others.is_empty() {
-            return self.hand_over(look).await;
+            return self.hand_over().await;
         }
         // The lock of this name does not keep a mover from taking the file on under another one.
         let locked = self.mover.lock_file(self.file(), self.target()).await;
         locked.map_err(|failure| Failed::Before(lock_error(self.target(), failure.errno)))?;
-        let moved = self.hand_over(look).await;
+        let moved = self.hand_over().await;
         self.mover.unlock_file(self.file(), self.target()).await;
         moved
     }
 
     /// Copies contents and xattrs to the target, while concurrently marking the source.
-    async fn copy_small(&self, look: FileState, content: &Bytes) -> Result<FileState, Error> {
+    async fn copy_small(&self, look: FileState, content: &Bytes) -> Result<(), Error> {
         let copied = async {
             self.copies().put(content).await?;
             self.set_xattrs(self.target(), early_xattrs(&look.xattrs)).await?;
@@ -347,7 +347,7 @@ impl<'a> Move<'a> {
         copied.and(marked)?;
         // Only now: the copy may have overwritten an xattr that a client has just set at both ends.
         let now = self.look_again().await?;
-        if now.xattrs == look.xattrs { Ok(now) } else { self.dress(now, look.xattrs).await }
+        if now.xattrs == look.xattrs { Ok(()) } else { self.dress(now, look.xattrs).await }
     }
 
     /// Why the file must not move: it has POSIX locks, or names that would stay behind. `None` if it can move.
@@ -363,7 +363,7 @@ impl<'a> Move<'a> {
 
     /// Copies the contents while clients may write, until the copy is known to be complete. Writers are stopped on
     /// return, if the source has a lock for that.
-    async fn copy_and_check(&mut self) -> Result<FileState, Error> {
+    async fn copy_and_check(&mut self) -> Result<(), Error> {
         let size_of = |look: &FileState| look.stat.size;
         let mut before = self.look_again().await?;
         self.let_write().await;
@@ -398,7 +398,7 @@ impl<'a> Move<'a> {
     }
 
     /// Syncs the target's complete contents, and copies the xattrs.
-    async fn seal(&self, look: FileState) -> Result<FileState, Error> {
+    async fn seal(&self, look: FileState) -> Result<(), Error> {
         self.sync().await?;
         self.dress(look, BTreeMap::new()).await
     }
@@ -414,9 +414,8 @@ impl<'a> Move<'a> {
     }
 
     /// Copies the xattrs to the target, and repeats that if they change meanwhile. Some wait for the flip.
-    /// `set`: the xattrs that the target has already. Returns
-    /// the last lookup of the source, whose xattrs the target now has.
-    async fn dress(&self, look: FileState, mut set: BTreeMap<String, Bytes>) -> Result<FileState, Error> {
+    /// `set`: the xattrs that the target has already.
+    async fn dress(&self, look: FileState, mut set: BTreeMap<String, Bytes>) -> Result<(), Error> {
         let mut wanted = look;
         for _ in 0..PASSES_MAX {
             for gone in set.keys().filter(|key| !wanted.xattrs.contains_key(*key)) {
@@ -426,7 +425,7 @@ impl<'a> Move<'a> {
             set.clone_from(&wanted.xattrs);
             let now = self.look_again().await?;
             if now.xattrs == wanted.xattrs {
-                return Ok(now);
+                return Ok(());
             }
             wanted = now;
         }

@@ -247,7 +247,7 @@ pub const LOCK_KEEPS: &str = "mortar.lock-keeps";
 /// On LK: reply when no mover holds [`HANDOVER_DOMAIN`]. The reply has the key if the file is neither moving nor moved.
 pub const LOCK_AT_REST: &str = "mortar.lock-at-rest";
 /// The domain of the inodelk under which a mover makes the copy the file. Our own brick refuses it with EAGAIN while the
-/// file has POSIX locks.
+/// file has POSIX locks. Clients take it for reading, to wait for the end of that step.
 pub const HANDOVER_DOMAIN: &str = "mortar.file.handover";
 /// The prefix of a virtual xattr. Reading it ends the caller's waits for the POSIX lock `WHENCE,START-LEN` that follows.
 pub const INTERRUPT_LOCK: &str = "glusterfs.intrlk.tposix.kblocked.";
@@ -302,6 +302,9 @@ pub const XATTR_CAPABILITY: &str = "security.capability";
 /// Set on the source of a move beside the link xattr: its mode without the marks, big-endian. The marks are two bits that
 /// the file may have of its own. Without this xattr, a mover would have to guess them. GlusterFS ignores it.
 pub const XATTR_MIGRATE_MODE: &str = "trusted.mortar.migrate-mode";
+/// On a mover's SETATTR of the mode: take only the marks of a move from it. A client may have changed the mode since the
+/// mover has read it.
+pub const MARKS_ONLY: &str = "mortar.marks-only";
 /// On the base of a sharded file: the size of its pieces.
 pub const XATTR_SHARD_BLOCK_SIZE: &str = "trusted.glusterfs.shard.block-size";
 /// On the base of a sharded file: the size and the blocks of the whole file.

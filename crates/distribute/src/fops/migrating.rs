@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use mortar_logic::distribute::linkto::{self, COPYING_MARKS, Phase};
 use mortar_types::fop::{LookupReply, Setattr, Setxattr, Stat, setattr_valid};
-use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, Request, keys};
+use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, Request, keys};
 
 use crate::namespace::lookup::Lookups;
 use crate::state::fds::OpenFd;
@@ -14,8 +14,9 @@ use crate::state::members::Members;
 use crate::state::memory::{Location, Memories};
 use crate::state::subvols::Subvol;
 use crate::steps::ask::look_at;
-use crate::steps::former_names::has_come_to;
+use crate::steps::former_names::{has_arrived, has_come_to};
 use crate::steps::links;
+use crate::steps::lock::LockRequest;
 use crate::steps::own_requests::{internal, internal_xdata};
 
 const XATTR_REPLACE: u32 = 2;
@@ -71,9 +72,7 @@ impl Moves {
                 let named = reply.xdata.as_ref().and_then(linkto::named).and_then(|name| set.by_name(name));
                 Ok(named.map(|id| Arc::clone(set.get(id))))
             }
-            Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
-                self.moved_away(ctx, gfid, at).await
-            }
+            Err(failure) if is_gone(&failure) => self.moved_away(ctx, gfid, at).await,
             Err(failure) => Err(failure),
         }
     }
@@ -107,7 +106,7 @@ impl Moves {
                 };
                 target.map(|target| Arc::clone(set.get(target)))
             }
-            Err(failure) if !matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => return Err(failure),
+            Err(failure) if !is_gone(&failure) => return Err(failure),
             _ => self.lives_at(ctx, gfid).await?,
         };
         let home = home.filter(|home| !Arc::ptr_eq(home, at));
@@ -123,7 +122,7 @@ impl Moves {
         match self.lookups.whereabouts_of_named(ctx, gfid).await {
             Ok(Location::File(now)) => Ok(Some(now)),
             Ok(Location::Dir(_)) => Ok(None),
-            Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(None),
+            Err(failure) if is_gone(&failure) => Ok(None),
             Err(failure) => Err(failure),
         }
     }
@@ -162,14 +161,24 @@ impl Moves {
         }
     }
 
-    /// Repeats a SETATTR at the target of a move if the target has already become the file: a mover that resumes an
-    /// interrupted move takes the target's attributes.
+    /// Repeats a SETATTR at the target of a move if the target has become the file. The mover has read the attributes before
+    /// that, and one that resumes an interrupted move takes the target's.
     pub(crate) async fn set_at_copy(&self, root: &Context, at: &Arc<Subvol>, change: Setattr) -> Outcome<()> {
-        let Ok(here) = look_at(root, at, change.gfid).await else { return Ok(()) };
-        let set = self.members.set();
-        let Some(target) = has_come_to(root, &set, &here.stat, here.xdata.as_ref()).await else { return Ok(()) };
-        cov_mark::hit!(attributes_are_set_at_the_target_too);
-        set.get(target).fop(root, change).await.map(drop)
+        let gfid = change.gfid;
+        let repeated = async {
+            match self.lookups.locker.lock([LockRequest::handover(Arc::clone(at), gfid)]).await {
+                Err(failure) if !is_gone(&failure) => return Err(failure),
+                waited => drop(waited),
+            }
+            let Some(target) = self.link_target(root, gfid, at).await? else { return Ok(()) };
+            let copy = look_at(root, &target, gfid).await?;
+            if has_arrived(&copy) {
+                cov_mark::hit!(attributes_are_set_at_the_target_too);
+                target.fop(root, change).await?;
+            }
+            Ok(())
+        };
+        repeated.await.or_else(|failure| if is_gone(&failure) { Ok(()) } else { Err(failure) })
     }
 
     /// Calls [`Self::set_at_copy`] for all attributes that `request` has set except the mode, which contains the marks.
@@ -202,6 +211,10 @@ impl Moves {
             tracing::warn!(%gfid, errno = %failure.errno, "cannot restore the mode of a link file");
         }
     }
+}
+
+const fn is_gone(failure: &Failure) -> bool {
+    matches!(failure.errno, Errno::ENOENT | Errno::ESTALE)
 }
 
 /// Tells the mover the mode that a client has given the file at `at`. A mover of GlusterFS has saved none.

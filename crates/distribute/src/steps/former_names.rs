@@ -14,9 +14,14 @@ use crate::steps::own_requests::internal;
 pub(crate) async fn has_come_to(root: &Context, set: &Subvols, stat: &Iatt, xdata: Option<&Dict>) -> Option<SubvolId> {
     let target = linkto::copied_to(stat, xdata).and_then(|name| set.by_name(name))?;
     let copy = set.get(target).fop(root, Lookup { xdata: ask(None), ..nameless(stat.gfid) }).await.ok()?;
+    has_arrived(&copy).then_some(target)
+}
+
+/// Whether the copy at the target of a move has become the file, and is not moving on.
+pub(crate) fn has_arrived(copy: &LookupReply) -> bool {
     let xdata = copy.xdata.as_ref();
     let is_on_its_way = linkto::target(&copy.stat, xdata).is_some() || linkto::copied_to(&copy.stat, xdata).is_some();
-    (copy.stat.is_regular() && !is_on_its_way).then_some(target)
+    copy.stat.is_regular() && !is_on_its_way
 }
 
 /// Whether the name `at` is only a leftover of a dead mover: the file is on the target now, and no longer has this name

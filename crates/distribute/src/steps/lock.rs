@@ -21,7 +21,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use mortar_client::unbroken::Unbroken;
 use mortar_types::fop::{Entrylk, EntrylkCmd, EntrylkType, Flock, Inodelk, LockCmd, LockType};
-use mortar_types::{Context, Errno, Failure, Gfid, LkOwner, Moment, Outcome, Pid, Request};
+use mortar_types::{Context, Errno, Failure, Gfid, LkOwner, Moment, Outcome, Pid, Request, keys};
 use rand::RngExt;
 
 use crate::state::subvols::Subvol;
@@ -46,6 +46,10 @@ const LOCKER: Pid = Pid(-4);
 enum LockTarget {
     /// A write lock on a file, against moves and renames.
     File {
+        gfid: Gfid,
+    },
+    /// A read lock on a file, which waits while a mover makes the copy the file.
+    Handover {
         gfid: Gfid,
     },
     Layout {
@@ -75,6 +79,10 @@ impl LockRequest {
         Self { subvol, what: LockTarget::File { gfid } }
     }
 
+    pub(crate) const fn handover(source: Arc<Subvol>, gfid: Gfid) -> Self {
+        Self { subvol: source, what: LockTarget::Handover { gfid } }
+    }
+
     /// `first`: the volume's first subvolume.
     pub(crate) const fn directory_move(first: Arc<Subvol>) -> Self {
         Self { subvol: first, what: LockTarget::DirectoryMove }
@@ -97,7 +105,7 @@ impl LockRequest {
         // The order is that of the volume's gfids, whichever directory the client mounts.
         let in_volume = |gfid: &Gfid| if gfid.is_root() { self.subvol.fops.abilities().root_gfid } else { *gfid };
         match &self.what {
-            LockTarget::File { gfid } => (false, subvol, *gfid, None),
+            LockTarget::File { gfid } | LockTarget::Handover { gfid } => (false, subvol, *gfid, None),
             LockTarget::Layout { gfid, .. } => (true, subvol, in_volume(gfid), None),
             LockTarget::Entry { parent, name } => (true, subvol, in_volume(parent), Some(name)),
             LockTarget::DirectoryMove => (false, "", Gfid::ROOT, None),
@@ -107,6 +115,7 @@ impl LockRequest {
     fn request(&self, step: Step) -> Request {
         match &self.what {
             LockTarget::File { gfid } => inodelk(*gfid, FILE_MIGRATE, LockType::Write, step),
+            LockTarget::Handover { gfid } => inodelk(*gfid, keys::HANDOVER_DOMAIN.as_bytes(), LockType::Read, step),
             LockTarget::Layout { gfid, write } => {
                 inodelk(*gfid, LAYOUT_HEAL, if *write { LockType::Write } else { LockType::Read }, step)
             }

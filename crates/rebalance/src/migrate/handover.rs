@@ -1,8 +1,10 @@
 //! The end of a move: the complete copy becomes the file, and the source goes.
 
+use std::time::Duration;
+
 use mortar_logic::distribute::linkto;
 use mortar_types::fop::{Fsync, Setattr, setattr_valid};
-use mortar_types::{Fd, Iatt, keys};
+use mortar_types::{Dict, Errno, Fd, Iatt, keys};
 use tokio::time::Instant;
 
 use super::{Failed, Move, lock_error};
@@ -15,17 +17,34 @@ use crate::{Error, File, Moved, Mover, Subvolume};
 const FLIPPED: i32 =
     setattr_valid::MODE | setattr_valid::UID | setattr_valid::GID | setattr_valid::ATIME | setattr_valid::MTIME;
 
+/// The pauses between the attempts to get the lock of the handover. A client holds it for a round trip.
+const TRIED_AGAIN_AFTER: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
+
 impl Move<'_> {
     /// Makes the complete copy the file, and removes the source.
-    pub(super) async fn hand_over(&mut self, look: FileState) -> Result<Moved, Failed> {
+    pub(super) async fn hand_over(&mut self) -> Result<Moved, Failed> {
         let (mover, source, gfid) = (self.mover, self.source(), self.file().gfid);
-        mover.must(source, handover(gfid, Step::Try)).await.map_err(Failed::Before)?;
-        let flipped = self.flip(&look).await;
+        self.lock_handover().await.map_err(Failed::Before)?;
+        // A client that changes attributes after this look waits for the lock, and repeats its change at the target.
+        let flipped = match self.look_again().await {
+            Ok(look) => self.flip(&look).await.map(|()| look),
+            Err(error) => Err(Failed::Before(error)),
+        };
         // Whoever gets a lock from now on finds the file at the target. A brick that went away has dropped this one.
         let _ = mover.must(source, handover(gfid, Step::Unlock)).await;
-        flipped?;
+        let look = flipped?;
         self.finish(&look).await.map_err(Failed::After)?;
         Ok(Moved::Moved(look.stat.size))
+    }
+
+    async fn lock_handover(&self) -> Result<(), Error> {
+        let mut pauses = TRIED_AGAIN_AFTER.into_iter();
+        loop {
+            match (self.mover.must(self.source(), handover(self.file().gfid, Step::Try)).await, pauses.next()) {
+                (Err(error), Some(pause)) if error.errno() == Some(Errno::EAGAIN) => tokio::time::sleep(pause).await,
+                (locked, _) => return locked.map(drop),
+            }
+        }
     }
 
     /// Makes the target the real file, by giving it the file's mode, owner and times.
@@ -122,7 +141,7 @@ impl Move<'_> {
     /// Turns the source into a link file. If clients have changed its attributes since they were copied, copies them
     /// again.
     async fn leave(&self, look: &FileState) -> Result<(), Error> {
-        let last = look.before(&self.swap_mode(linkto::MODE).await?);
+        let last = look.before(&self.swap_mode(linkto::MODE, Dict::new()).await?);
         if last.is_link() {
             return Ok(());
         }

@@ -134,22 +134,33 @@ async fn meets_step_towards(
     file: &File,
     client: Client,
     call: Call,
+    at: (SubvolId, usize),
+) -> bool {
+    let mover = volume.stack();
+    let moving = async { mover.migrate_to(target, file, false).await.map(drop).unwrap() };
+    meets_step_of((&mover, moving), client, call, at).await
+}
+
+async fn meets_step_of(
+    (mover, moving): (&Stack, impl Future<Output = ()>),
+    client: Client,
+    call: Call,
     (end, step): (SubvolId, usize),
 ) -> bool {
     let client = Arc::new(client);
-    let (mover, caller, (begun, mut task)) = (volume.stack(), Arc::clone(&client), oneshot::channel());
+    let (caller, (begun, mut task)) = (Arc::clone(&client), oneshot::channel());
     mover.connections[end.0][0].interpose(step, async move {
         let (ends, ended) = oneshot::channel::<()>();
         drop(begun.send(tokio::spawn(async move { (make(&caller, call).await, drop(ends)).0 })));
         // The request may have to wait for the mover.
         drop(tokio::time::timeout(Duration::from_millis(20), ended).await);
     });
-    mover.migrate_to(target, file, false).await.unwrap();
+    moving.await;
     let (outcome, has_met) = match task.try_recv() {
         Ok(task) => (task.await.unwrap(), true),
         Err(_) => (make(&client, call).await, false),
     };
-    assert_eq!(outcome, Ok(()), "{:?} at step {step} of {end:?}", call.1(file.gfid, client.fd));
+    assert_eq!(outcome, Ok(()), "{:?} at step {step} of {end:?}", call.1(client.gfid, client.fd));
     has_met
 }
 
@@ -388,6 +399,38 @@ async fn mode_or_owner_change_while_a_move_is_undone() {
                 volume.assert_stayed(&name, b"contents", wanted);
                 if !has_met {
                     assert!(step > 3, "the mover has not touched the file");
+                    break;
+                }
+            }
+        }
+    }
+}
+
+/// The mover loses the source some requests after the change, so it cannot correct what it has overwritten.
+#[tokio::test]
+async fn mode_or_owner_change_just_before_a_move_is_cut_off() {
+    let calls: [(Call, (u32, u32)); 2] = [
+        ((0, |gfid, _| setattr(gfid, setattr_valid::MODE, 0o2600, 0)), (0o102_600, OWNER)),
+        ((0, |gfid, _| setattr(gfid, setattr_valid::UID, 0, OWNER + 1)), (0o100_750, OWNER + 1)),
+    ];
+    for volume in [Volume::plain(), Volume::without_compounds()] {
+        for ((call, wanted), more) in calls.into_iter().flat_map(|call| [1, 3].map(|more| (call, more))) {
+            for step in 0.. {
+                let file = program(&volume, &format!("{}-{more}-{step}", wanted.0), 0o750).await;
+                let (mover, client) = (volume.stack(), Client::open(&volume, &file).await);
+                let fops = i64::try_from(step + more).unwrap();
+                mover.connections[SOURCE.0].iter().for_each(|connection| connection.cut_after(fops));
+                let dies = async {
+                    drop(mover.migrate(&file).await);
+                    mover.connections.iter().flatten().for_each(|connection| connection.cut());
+                };
+                let has_met = meets_step_of((&mover, dies), client, call, (SOURCE, step)).await;
+                volume.stack().migrate(&file).await.unwrap();
+                let client = Client::knowing(&volume, &file).await;
+                let stat = client.top.fop(&user(1004), Stat { gfid: file.gfid, xdata: None }).await.unwrap().stat;
+                assert_eq!((stat.mode, stat.uid), wanted, "{file:?}");
+                if !has_met {
+                    assert!(step > 5, "the mover has not touched the file");
                     break;
                 }
             }

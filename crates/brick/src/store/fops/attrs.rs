@@ -102,7 +102,13 @@ impl Stats<'_> {
                 self.tree.settings.get().file_modes
             };
             let _serial = inode.serialise();
-            at::chmod(loc, if ctx.pid.is_internal() { wanted.mode } else { rule.apply(wanted.mode) })?;
+            if !ctx.pid.is_internal() {
+                at::chmod(loc, rule.apply(wanted.mode))?;
+            } else if xdata.is_some_and(|xdata| xdata.contains(keys::MARKS_ONLY)) {
+                set_marks_of_move(loc, wanted.mode & COPYING_MARKS == COPYING_MARKS)?;
+            } else {
+                at::chmod(loc, wanted.mode)?;
+            }
         }
         let is_internal = ctx.pid.is_internal() || xdata.is_some_and(|xdata| xdata.contains(keys::INTERNAL_FOP));
         if linkto::phase(&pre) == Phase::Copying && !is_internal {
@@ -188,6 +194,18 @@ fn permit_setattr(ctx: &Context, loc: Loc<'_>, stat: &rustix::fs::Stat, wanted: 
         permission::permit(ctx, loc, stat, Want::WRITE)?;
     }
     Ok(())
+}
+
+/// Sets or clears the two bits that show a move, and keeps the file's own mode ([`keys::MARKS_ONLY`]).
+fn set_marks_of_move(loc: Loc<'_>, is_marked: bool) -> Outcome<()> {
+    let (mode, key) = (loc.stat()?.st_mode & 0o7777, keys::XATTR_MIGRATE_MODE.as_bytes());
+    let saved = xattr::get_array(loc, key)?.map(u32::from_be_bytes);
+    let own = linkto::own_mode(mode, saved.unwrap_or(0));
+    // Not in other cases: a client that has seen the marks saves its mode itself, perhaps just now.
+    if is_marked && mode & COPYING_MARKS != COPYING_MARKS && saved.is_some_and(|saved| saved != own) {
+        xattr::set(loc, key, &own.to_be_bytes(), SetMode::Any)?;
+    }
+    Ok(at::chmod(loc, if is_marked { own | COPYING_MARKS } else { own })?)
 }
 
 /// Restores the two bits that show a move, if a chmod or chown has just removed them, and saves the file's own mode for the
