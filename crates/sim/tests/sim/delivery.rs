@@ -78,5 +78,7 @@ fn a_mail_that_a_heal_has_linked_does_not_get_its_old_name_back() {
 fn a_half_made_rename_does_not_undo_the_synced_one_before_it() {
     cov_mark::check!(heal_keeps_a_last_name);
     let faults = FaultSet::parse("kill,partition,lost-reply,power-cut").expect("a list of faults");
-    check(Setup { faults, operations: 20, seed: 200_003, ..MAIL });
+    for seed in [200_052, 200_108, 200_299] {
+        check(Setup { faults, operations: 20, seed, ..MAIL });
+    }
 }

@@ -52,7 +52,7 @@ fn a_sync_fails_if_no_copy_could_be_accused_of_a_loss() {
 #[test]
 fn a_rename_waits_for_the_heal_of_two_copies() {
     cov_mark::check!(refused_change_waits_for_a_heal);
-    let setup = Setup { seed: 288, ..draw(25_700) };
+    let setup = Setup { seed: 1001, ..draw(25_700) };
     assert_eq!(run(&setup).failure, None, "{setup:?}");
 }
 
@@ -183,7 +183,10 @@ fn a_sync_fails_if_a_removed_name_is_back_on_another_subvolume() {
 #[test]
 fn a_replaced_layer_brings_no_directory_back() {
     cov_mark::check!(replaced_layer_makes_no_directory);
-    check([1150, 2147]);
+    for (like, seed) in [(1150, 183), (2147, 49)] {
+        let setup = Setup { seed, ..draw(like) };
+        assert_eq!(run(&setup).failure, None, "{setup:?}");
+    }
 }
 
 #[test]
@@ -345,4 +348,23 @@ fn a_lookup_finishes_no_rename_that_a_heal_may_undo() {
 fn an_interrupted_rename_beside_a_stale_copy_leaves_one_name() {
     cov_mark::check!(former_name_goes_beside_a_stale_copy);
     check([10_030_933]);
+}
+
+#[test]
+fn a_client_that_is_slow_to_leave_removed_bricks_brings_no_directory_back() {
+    cov_mark::check!(rmdir_waits_until_all_have_left_removed_bricks);
+    check([13_018_764]);
+}
+
+#[test]
+fn a_link_file_brings_no_old_contents_back() {
+    cov_mark::check!(link_file_meets_its_file_on_some_copies);
+    check([13_001_227]);
+}
+
+#[test]
+fn a_rename_and_two_hosts_that_lack_different_bricks_do_not_wait_in_a_circle() {
+    cov_mark::check!(rename_gives_its_first_name_back);
+    let setup = Setup { seed: 14, ..draw(25_700) };
+    assert_eq!(run(&setup).failure, None, "{setup:?}");
 }

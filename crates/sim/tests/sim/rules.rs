@@ -87,7 +87,7 @@ fn a_move_that_a_client_makes_and_one_that_its_lead_makes_do_not_wait_for_each_o
 #[test]
 fn a_link_stays_when_a_copy_has_only_missed_the_file() {
     cov_mark::check!(copy_has_died_or_healed_since_it_refused_a_link);
-    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", [201, 557]);
+    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", [115, 132]);
 }
 
 /// The lead's reply to a link or an append is lost, and a copy is healed before the repeat.
@@ -102,8 +102,8 @@ fn a_repeat_leaves_a_healed_copy_out() {
 /// A brick dies while the client records that a third copy has missed a rename.
 #[test]
 fn a_missed_rename_is_recorded_in_both_directories() {
-    cov_mark::check!(missed_rename_is_recorded_after_a_failure);
-    for seed in [143, 223] {
+    cov_mark::check!(missed_change_of_names_cannot_be_recorded);
+    for seed in [127, 139] {
         check_unlisted(Scenario::Replicate3, Rule::Maildir, seed);
     }
 }
@@ -112,7 +112,7 @@ fn a_missed_rename_is_recorded_in_both_directories() {
 #[test]
 fn a_file_keeps_a_name_when_its_rename_is_left_half_way() {
     cov_mark::check!(heal_keeps_a_last_name);
-    check_unlisted(Scenario::Replicate3, Rule::Maildir, 795);
+    check_unlisted(Scenario::Replicate3, Rule::Maildir, 1040);
 }
 
 /// The lead is lost when its rename may have reached some copies, and the client's repeat cannot begin.
