@@ -1,8 +1,9 @@
 //! Listing a directory from one child, and going on at another one when that is lost.
 //!
 //! Offsets belong to one brick, so a listing stays with the child where it began. When that child is lost half-way, even if it
-//! is back by now, the listing starts again at a good one and leaves out the names that the caller has had: it neither fails nor shows a name twice.
-//! A caller that goes back to an earlier offset has not had the names after it: a mount drops what it has fetched ahead.
+//! is back by now, the listing starts again at a good one and leaves out the names that the caller has had: it neither
+//! fails nor shows a name twice. A caller that goes back to an earlier offset has not had the names after it: a mount drops
+//! what it has fetched ahead.
 
 use std::sync::Arc;
 
