@@ -1,7 +1,7 @@
 //! Hands each operation to the function that performs it, with only the parts of the bridge that it needs.
 
 use mortar_types::fop::LockType;
-use mortar_types::open_flags::O_DIRECT;
+use mortar_types::open_flags::{O_DIRECT, O_TRUNC};
 use mortar_types::{Errno, Pid, TraceId};
 
 use super::entries::NameOperations;
@@ -11,6 +11,7 @@ use super::opening::Opening;
 use super::response::{Response, Result};
 use super::xattrs::{Served, Xattrs};
 use super::{Bridge, attributes, by_gfid, directory, entries, exported, files, lookup, opening, set_id, settling};
+use crate::kernel::abi::fattr;
 use crate::kernel::reply::Answer;
 use crate::kernel::request::{Header, Operation};
 use crate::nodes::{NameInDirectory, NodeId};
@@ -47,6 +48,12 @@ impl Bridge {
         if self.config.by_gfid && by_gfid::is_concerned(known, node, &operation) {
             return by_gfid::perform(call, known, node, &operation).await;
         }
+        let truncates = match &operation {
+            Operation::Setattr(change) => change.valid & fattr::SIZE != 0,
+            Operation::Open { flags, .. } => flags & O_TRUNC != 0,
+            _ => false,
+        };
+        let _truncation = truncates.then(|| known.nodes.begin_truncation(node, thread));
         match operation {
             Operation::Lookup { name } if matches!(&name[..], b"." | b"..") => {
                 exported::lookup(call, known, node, gfid.ok(), &name).await
@@ -87,7 +94,7 @@ impl Bridge {
                 if flags & O_DIRECT == 0 || lock_owner.is_none() {
                     known.nodes.cached(node);
                 }
-                files::read(call, &known.nodes, &*known.file(fh)?, offset, size).await
+                files::read(call, &known.nodes, thread, &*known.file(fh)?, offset, size).await
             }
             Operation::Write { fh, offset, write_flags, flags, data, .. } => {
                 let (file, config) = (known.file(fh)?, &self.config);

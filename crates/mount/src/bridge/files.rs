@@ -1,11 +1,11 @@
 //! Contents of open files: read, write, fsync, space and holes, copies.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mortar_types::fop::{CopyFileRange, Discard, Fallocate, Fsync, Open, Read, Seek, SeekWhat, Write, Zerofill};
 use mortar_types::open_flags::{O_APPEND, O_DIRECT, O_SYNC, O_WRONLY};
-use mortar_types::{Context, Errno, Fd};
+use mortar_types::{Context, Errno, Fd, Pid};
 
 use super::config::{Config, DirectIo};
 use super::pages::Pages;
@@ -25,10 +25,13 @@ const SEEK_HOLE: u32 = 4;
 
 /// The most bytes copied by one fop, so that a brick finishes it quickly.
 const COPY_BYTES_MAX: u64 = 64 << 20;
+/// The longest that a short read waits for a truncation, which may itself wait for the read's pages.
+const SHORT_READ_HELD_MAX: Duration = Duration::from_millis(250);
 
 pub(super) async fn read(
     call: Call<'_>,
     nodes: &NodeTable,
+    thread: Pid,
     file: &FileHandle,
     offset: u64,
     size: u32,
@@ -40,6 +43,12 @@ pub(super) async fn read(
         // The kernel takes the end of a short read as the end of the file, if it had cached a larger size.
         let end = offset + data.len() as u64;
         nodes.with_size(file.node, |size| size.tell(end.min(size.bytes()), asked, Instant::now()));
+        let until = Instant::now() + SHORT_READ_HELD_MAX;
+        while Instant::now() < until
+            && nodes.with_size(file.node, |size| size.may_pad_read(thread, Instant::now())) == Some(true)
+        {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
     }
     // The kernel would refuse the whole answer if it were longer than requested.
     data.truncate(size as usize);

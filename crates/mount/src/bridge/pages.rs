@@ -69,12 +69,16 @@ impl Pages {
         let is_in_use = inode.any_open().is_some() || nodes.was_read(node);
         let is_shortened = nodes.shortened(stat).is_some();
         // A kernel with a write-back cache ignores the sizes in answers.
-        let may_grow = is_in_use && !is_shortened && !inode.known.writes_back;
+        let may_grow = is_in_use && !inode.known.writes_back;
         let before = nodes.with_size(node, |size| size.bytes()).filter(|_| may_grow);
         if let Some(before) = before.filter(|before| *before < bytes) {
-            // Other clients may have written anywhere in the file.
-            let from = if is_written { before } else { 0 };
-            self.drop_pages(node, from..u64::MAX, PAGES_TIMEOUT).await;
+            if !is_shortened {
+                // Other clients may have written anywhere in the file.
+                let from = if is_written { before } else { 0 };
+                self.drop_pages(node, from..u64::MAX, PAGES_TIMEOUT).await;
+            } else if let Some(_dropping) = nodes.drops_pages(node) {
+                self.drop_pages(node, 0..u64::MAX, PAGES_TIMEOUT).await;
+            }
         }
         if nodes.has_stale_pages(node, stat) {
             let _dropping = nodes.drops_pages(node);

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mortar_types::{Iatt, PROMISED_FOR, Timespec};
+use mortar_types::{Iatt, PROMISED_FOR, Pid, Timespec};
 
 use super::{NodeId, NodeTable};
 use crate::nodes::size::Size;
@@ -35,7 +35,21 @@ const fn wrapped(time: Timespec) -> u32 {
     (time.sec as u32).wrapping_mul(1_000_000_000).wrapping_add(time.nsec)
 }
 
+/// A thread's truncation of a file, until it is answered. See [`Size::may_pad_read`].
+pub(crate) struct Truncation<'a>(&'a NodeTable, NodeId, Pid);
+
+impl Drop for Truncation<'_> {
+    fn drop(&mut self) {
+        self.0.with_size(self.1, |size| size.note_truncation(self.2, Some(Instant::now())));
+    }
+}
+
 impl NodeTable {
+    pub(crate) fn begin_truncation(&self, id: NodeId, thread: Pid) -> Truncation<'_> {
+        self.with_size(id, |size| size.note_truncation(thread, None));
+        Truncation(self, id, thread)
+    }
+
     /// Whether the kernel's pages belong to these times.
     pub(crate) fn has_told_times(&self, id: NodeId, stat: &Iatt) -> bool {
         let current = ToldTimes { mtime: wrapped(stat.mtime), ctime: wrapped(stat.ctime), has_stale_pages: false };

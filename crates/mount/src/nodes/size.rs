@@ -6,9 +6,9 @@
 //! SIGBUS if it has mapped them. [`Size`] says when the kernel's size has to be raised first, and which answers it must
 //! not cache because newer ones have overtaken them.
 //!
-//! Only an answer lowers the kernel's size, and every notification makes it ignore the answers in flight. So a file
-//! that another host has truncated gets no avoidable notification until an answer has surely been taken. Otherwise
-//! lseek(2) would return the old end.
+//! Only an answer lowers the kernel's size, and every invalidation makes it ignore the answers in flight. So a file
+//! that another host has truncated gets no avoidable invalidation until an answer has surely been taken. Otherwise
+//! lseek(2) would return the old end. Its size may still be raised: that voids no answer while the kernel has a larger one.
 
 use std::cmp::Ordering;
 use std::time::{Duration, Instant};
@@ -17,6 +17,8 @@ use mortar_types::Pid;
 
 /// The kernel has taken an answer if no recall came for this long before and after it.
 const UNDISTURBED_FOR: Duration = Duration::from_secs(1);
+/// The time that a thread gets to set the kernel's size after the answer to its truncation.
+const TRUNCATED_WITHIN: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Size {
@@ -36,6 +38,8 @@ pub(crate) struct Size {
     shrunk: Option<Instant>,
     /// The thread of the last write, and where the kernel believes that write to end.
     written: Option<(Pid, u64)>,
+    /// The thread of a truncation that may not have set the kernel's size yet, and when it was answered.
+    truncation: Option<(Pid, Option<Instant>)>,
 }
 
 impl Size {
@@ -127,7 +131,21 @@ impl Size {
         if bytes.max(end) > self.bytes {
             (self.bytes, self.grown) = (bytes.max(end), Some(now));
         }
-        self.written = Some((thread, end));
+        // A write waits in the kernel for the end of a truncation.
+        (self.written, self.truncation) = (Some((thread, end)), None);
+    }
+
+    /// Records that `thread` truncates the file, and when that was `answered`.
+    pub(crate) const fn note_truncation(&mut self, thread: Pid, answered: Option<Instant>) {
+        self.truncation = Some((thread, answered));
+    }
+
+    /// Whether the kernel may fill a short read of `thread` up with zeros. During a truncation it does not take such a read
+    /// for the end of the file.
+    pub(crate) fn may_pad_read(&self, thread: Pid, now: Instant) -> bool {
+        self.truncation.is_some_and(|(by, answered)| {
+            (by != thread || thread == Pid(0)) && answered.is_none_or(|at| now < at + TRUNCATED_WITHIN)
+        })
     }
 
     /// Records that the file is no longer open, so every write has returned.
@@ -193,6 +211,18 @@ mod tests {
         assert!(size.may_exceed(20, at[3] + UNDISTURBED_FOR));
         size.truncated(10, at[3]);
         assert!(!size.may_exceed(20, at[3]), "the answer to SETATTR is always taken");
+    }
+
+    #[test]
+    fn short_reads_are_unsafe_until_the_kernel_has_ended_a_truncation() {
+        let (mut size, at) = (Size::new(10), times());
+        size.note_truncation(WRITER, None);
+        assert!(size.may_pad_read(READER, at[1]));
+        size.note_truncation(WRITER, Some(at[1]));
+        assert_eq!([WRITER, READER].map(|thread| size.may_pad_read(thread, at[1])), [false, true]);
+        assert!(!size.may_pad_read(READER, at[2]));
+        size.written(WRITER, 5, 0, at[1]);
+        assert!(!size.may_pad_read(READER, at[1]));
     }
 
     #[test]
