@@ -1,6 +1,8 @@
 //! Dividing the ring (`dht-selfheal.c`: dht_selfheal_layout_new_directory, dht_fix_layout_of_directory,
 //! dht_selfheal_layout_maximize_overlap).
 
+use std::collections::BTreeMap;
+
 use mortar_types::{SubvolId, SubvolMap};
 
 use super::layout::{Layout, LayoutSlot, Part};
@@ -56,6 +58,34 @@ pub fn fix(old: &Layout, members: &SubvolMap<LayoutCandidate>, terms: &LayoutTer
         parts.iter().all(|(id, part)| part.is_empty() || usual.contains(&id)),
         "only the subvolumes that take part get names"
     );
+    parts
+}
+
+/// New parts for a directory whose layout is torn. If some of its parts cover the ring once, they stay and the others are
+/// emptied. They may have been written while a subvolume seemed to lack the directory, so the names that were made since
+/// must not lose against those which that subvolume has brought back.
+pub fn repair(old: &Layout, members: &SubvolMap<LayoutCandidate>, terms: &LayoutTerms) -> SubvolMap<Part> {
+    let mut usable: Vec<(SubvolId, &Part)> = members
+        .ids()
+        .filter_map(|id| Some((id, old.part(id).filter(|part| members[id].usable && !part.is_empty())?)))
+        .collect();
+    usable.sort_by_key(|(_, part)| part.start);
+    // For each hash that follows a gapless run of parts from hash 0: the last part of that run.
+    let mut runs = BTreeMap::new();
+    for (id, part) in usable {
+        if part.start == 0 || runs.contains_key(&u64::from(part.start)) {
+            runs.entry(u64::from(part.stop) + 1).or_insert((id, part));
+        }
+    }
+    let mut end = u64::from(u32::MAX) + 1;
+    if !runs.contains_key(&end) {
+        return fix(old, members, terms);
+    }
+    let mut parts = SubvolMap::filled(members.len(), Part::empty(terms.commit_hash));
+    while let Some((id, part)) = runs.get(&end) {
+        (parts[*id], end) = (Part::new(terms.commit_hash, part.start, part.stop), u64::from(part.start));
+    }
+    debug_assert!(covers_ring(&parts), "the parts that stay cover the ring once");
     parts
 }
 
@@ -291,6 +321,22 @@ mod tests {
         let grown =
             Layout::new(vec![*fresh_slot(&fresh, 0), *fresh_slot(&fresh, 1), LayoutSlot::Part(Part::empty(0))].into());
         assert!(needs_fix(&grown, &members(&[5, 5, 5]), &TERMS));
+    }
+
+    #[test]
+    fn a_part_that_comes_back_does_not_displace_a_whole_layout() {
+        let repaired = |old: &[(u32, u32)], members: &SubvolMap<LayoutCandidate>| {
+            let old = layout(&old.iter().map(|(start, stop)| Part::new(7, *start, *stop)).collect::<Vec<_>>().into());
+            repair(&old, members, &TERMS).iter().map(|(_, part)| (part.start, part.stop)).collect::<Vec<_>>()
+        };
+        let (mut two, three) = (members(&[5, 5]), members(&[5, 5, 5]));
+        assert_eq!(repaired(&[(0, 99), (0, u32::MAX)], &two), [(0, 0), (0, u32::MAX)]);
+        assert_eq!(repaired(&[(0, u32::MAX), (99, u32::MAX)], &two), [(0, u32::MAX), (0, 0)]);
+        assert_eq!(repaired(&[(50, u32::MAX), (50, 99), (0, 49)], &three), [(50, u32::MAX), (0, 0), (0, 49)]);
+        let with_hole = repaired(&[(0, 49), (99, u32::MAX)], &two);
+        assert_eq!(with_hole[0].1 + 1, with_hole[1].0);
+        two[SubvolId(1)].usable = false;
+        assert_eq!(repaired(&[(0, 99), (0, u32::MAX)], &two), [(0, u32::MAX), (0, 0)], "it is being removed");
     }
 
     fn fresh_slot(layout: &Layout, at: usize) -> &LayoutSlot {

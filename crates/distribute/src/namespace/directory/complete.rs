@@ -290,8 +290,7 @@ impl Directories {
                 member.usable &= view.reply(id).is_some();
             }
             let terms = self.layouts.terms(set, gfid, COMMIT_INVALID);
-            // `fix` keeps the surviving parts where it can, so most files stay on their hashed subvolume.
-            assign::fix(&view.layout, &members, &terms).map(|_, part| Some(*part))
+            assign::repair(&view.layout, &members, &terms).map(|_, part| Some(*part))
         } else {
             let empty = Part::empty(view_commit(&view.layout));
             view.layout.slots().map(|_, slot| matches!(slot, LayoutSlot::NoLayout).then_some(empty))
