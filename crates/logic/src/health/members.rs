@@ -194,7 +194,9 @@ fn between_others(observed: &Observation<'_>) -> Vec<Finding> {
             let Some(member) = observed.state.members.get(target) else { continue };
             let is_reached = *target == observed.local || observed.report(*target).is_some();
             let pair: (Uuid, Uuid) = (observer.uuid.min(*target), observer.uuid.max(*target));
-            if !is_reached || !told.insert(pair) {
+            // A daemon that has just started is not tried again at once. A firewall that rejects does so both ways.
+            let is_mutual = observed.report(*target).is_some_and(|its| its.unreached.contains_key(&observer.uuid));
+            if !is_reached || *trouble == Trouble::Refused && !is_mutual || !told.insert(pair) {
                 continue;
             }
             findings.push(match trouble {
@@ -384,6 +386,9 @@ mod tests {
         assert_eq!(here.found(), ["network-cut gfs1 gfs2"]);
         let elsewhere = pool.clone().not_reaching(2, 3, Trouble::Silent).not_reaching(3, 2, Trouble::Silent);
         assert_eq!(elsewhere.found(), ["network-cut gfs2 gfs3"]);
+        let restarted = pool.clone().not_reaching(2, 3, Trouble::Refused);
+        assert_eq!(restarted.found(), [""; 0]);
+        assert_eq!(restarted.not_reaching(3, 2, Trouble::Refused).found(), ["network-cut gfs2 gfs3"]);
         let own = pool.without(2, Trouble::Silent).without(3, Trouble::Silent);
         assert_eq!(own.found()[0], "network-cut gfs1");
     }
