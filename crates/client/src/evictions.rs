@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use mortar_types::{Belief, Context, Moment};
+use mortar_types::{Belief, Context, LockTerm, Moment};
 use parking_lot::Mutex;
 
 /// The most losses that are remembered. Beyond that, the oldest are merged: a change that was answered between them
@@ -36,10 +36,11 @@ impl Losses {
         debug_assert!(losses.is_sorted_by_key(|loss| (loss.heard, loss.since)), "later losses have seen more changes");
     }
 
-    /// Whether the brick has revoked the lock that a change needs ([`Context::granted_at`]). Ask this after
+    /// Whether a lock that a change needs is revoked ([`Context::granted_at`], [`Context::lock_term`]). Ask this after
     /// [`Eviction::belief`]: if an eviction is heard later, the request does not carry it, and the brick refuses.
     pub fn has_revoked(&self, ctx: &Context) -> bool {
-        ctx.granted_at.is_some_and(|granted| self.since(granted).is_some())
+        ctx.lock_term.as_ref().is_some_and(LockTerm::has_ended)
+            || ctx.granted_at.is_some_and(|granted| self.since(granted).is_some())
     }
 
     /// As [`Self::has_revoked`], for [`Context::internal_locks_at`] on a brick that is in no set.

@@ -9,8 +9,7 @@ use mortar_rpc::client::ClientConnection;
 use mortar_rpc::{AuthKind, Procedure};
 use mortar_types::fop::{Ipc, Read, ReadReply, Stat};
 use mortar_types::{
-    Abilities, Belief, Context, Dict, Errno, Exclusivity, Fop, FopKind, LockTerm, Moment, Outcome, Reply, Request,
-    Value, keys,
+    Abilities, Belief, Context, Dict, Errno, Exclusivity, Fop, FopKind, Moment, Outcome, Reply, Request, Value, keys,
 };
 use mortar_wire::fop::{decode_reply, encode_request};
 use mortar_wire::programs;
@@ -234,9 +233,7 @@ impl Link {
         let _slot = if may_wait(kind) { None } else { self.slots.acquire().await.ok() };
         let (procedure, head, payload) = self.encode(ctx, request);
         // Checked after the encoding. If an eviction is heard later, the request does not carry it, and the brick refuses.
-        if kind.is_change()
-            && (ctx.lock_term.as_ref().is_some_and(LockTerm::has_ended) || self.touch.losses.has_revoked(ctx))
-        {
+        if kind.is_change() && self.touch.losses.has_revoked(ctx) {
             return Err(Belief::EVICTED.into());
         }
         if kind.is_change() && self.touch.resends && self.touch.losses.has_ended_internal_locks(ctx) {

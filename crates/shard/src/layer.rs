@@ -29,6 +29,8 @@ pub(crate) struct Layer {
     pub(crate) newest: Arc<Mutex<Weak<Self>>>,
     /// The term of the locks and claims that are taken now.
     pub(crate) lock_term: Mutex<LockTerm>,
+    /// Held for reading by the turns that a sole client takes without the bricks' lock.
+    pub(crate) unlocked_turns: Arc<tokio::sync::RwLock<()>>,
     pub(crate) fds: Fds,
     pub(crate) directories: Directories,
     pub(crate) permit: Permit,
@@ -46,6 +48,7 @@ impl Layer {
             files: before.map(|before| Arc::clone(&before.files)).unwrap_or_default(),
             newest: before.map(|before| Arc::clone(&before.newest)).unwrap_or_default(),
             lock_term: Mutex::default(),
+            unlocked_turns: Arc::default(),
             fds: Fds::default(),
             permit: Permit::default(),
             sweeper: before.map(|before| before.sweeper.successor()).unwrap_or_default(),

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Weak};
 
-use mortar_types::{Iatt, Recalled, Upcall, UpcallSink};
+use mortar_types::{Iatt, RecallGuard, Recalled, Upcall, UpcallSink};
 
 use crate::layer::Layer;
 
@@ -21,7 +21,10 @@ impl UpcallSink for Below {
         let Some(layer) = self.0.upgrade() else { return };
         match &mut upcall {
             Upcall::Up | Upcall::Down => forget_all(&layer),
-            Upcall::Recall { what, .. } => {
+            Upcall::Recall { what, release, .. } => {
+                if what.iter().any(|recalled| recalled.gfid.is_null() && recalled.flags & Recalled::SOLE != 0) {
+                    answer_after_unlocked_turns(&layer, release.clone());
+                }
                 let bases: Vec<Recalled> = what.iter().filter_map(|recalled| heed(&layer, recalled)).collect();
                 if !bases.is_empty() {
                     *what = what.iter().cloned().chain(bases).collect();
@@ -44,6 +47,15 @@ impl UpcallSink for Below {
             | Upcall::Backlog { .. } => {}
         }
         layer.tell(upcall);
+    }
+}
+
+/// The client that ends this one's time alone must not read a size that is just being changed without a lock.
+fn answer_after_unlocked_turns(layer: &Layer, release: RecallGuard) {
+    let turns = Arc::clone(&layer.unlocked_turns);
+    if turns.try_write().is_err() {
+        cov_mark::hit!(newcomer_waits_for_an_unlocked_turn);
+        layer.runtime.spawn(async move { drop((turns.write().await, release)) });
     }
 }
 

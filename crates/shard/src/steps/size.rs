@@ -12,7 +12,7 @@ use std::sync::Arc;
 use mortar_types::fop::{Fxattrop, Xattrop, XattropOp};
 use mortar_types::keys::XATTR_SHARD_FILE_SIZE;
 use mortar_types::{Belief, Context, Errno, Exclusivity, Outcome};
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard};
 
 use super::base::Target;
 use super::locks::HeldLock;
@@ -37,6 +37,8 @@ pub(crate) struct SizeTurn<'a> {
 struct SizeLocks {
     here: Option<OwnedMutexGuard<()>>,
     on_bricks: Option<HeldLock>,
+    /// In its place: keeps the bricks from serving another client.
+    as_sole: Option<OwnedRwLockReadGuard<()>>,
     runtime: tokio::runtime::Handle,
 }
 
@@ -128,18 +130,33 @@ impl<'a> Target<'a> {
     }
 
     async fn size_turn_after(self, here: OwnedMutexGuard<()>) -> Outcome<SizeTurn<'a>> {
-        let mut locks = SizeLocks { here: Some(here), on_bricks: None, runtime: self.layer.runtime.clone() };
-        let holder = Context { lock_term: Some(self.layer.lock_term.lock().clone()), ..self.ctx.clone() };
-        if self.layer.child.sole() == Exclusivity::Everywhere {
-            return Ok(SizeTurn { target: self, holder, base: self.base().await?, _locks: locks });
+        let mut locks =
+            SizeLocks { here: Some(here), on_bricks: None, as_sole: None, runtime: self.layer.runtime.clone() };
+        let mut term = self.layer.lock_term.lock().clone();
+        let holder = |term| Context { lock_term: Some(term), ..self.ctx.clone() };
+        // In this order, so that a recall either is seen here or waits for the turn.
+        let unlocked = Arc::clone(&self.layer.unlocked_turns).try_read_owned().ok();
+        locks.as_sole = unlocked.filter(|_| self.layer.child.sole() == Exclusivity::Everywhere);
+        if locks.as_sole.is_some() {
+            return Ok(SizeTurn { target: self, holder: holder(term), base: self.base().await?, _locks: locks });
         }
-        match HeldLock::of_size(self.layer, self.ctx, self.file.gfid).await {
-            Ok(lock) => locks.on_bricks = Some(lock),
-            // GlusterFS's bricks do not lock a file that is only open.
-            Err(failure) if is_gone(&failure) => {}
-            Err(failure) => return Err(failure),
+        for left in (0..TURNS_MAX).rev() {
+            match HeldLock::of_size(self.layer, self.ctx, self.file.gfid).await {
+                // The turn would fail, and take so long for it that the terms of all who wait may end as well.
+                Ok(lock) if term.has_ended() && left > 0 => {
+                    cov_mark::hit!(term_ends_while_a_turn_waits);
+                    lock.unlock().await;
+                    term = self.layer.lock_term.lock().clone();
+                    continue;
+                }
+                Ok(lock) => locks.on_bricks = Some(lock),
+                // GlusterFS's bricks do not lock a file that is only open.
+                Err(failure) if is_gone(&failure) => {}
+                Err(failure) => return Err(failure),
+            }
+            break;
         }
-        Ok(SizeTurn { target: self, holder, base: self.fresh_base().await?, _locks: locks })
+        Ok(SizeTurn { target: self, holder: holder(term), base: self.fresh_base().await?, _locks: locks })
     }
 
     async fn xattrop(self, op: XattropOp, totals: Totals) -> Outcome<Totals> {
