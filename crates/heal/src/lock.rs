@@ -7,15 +7,14 @@
 //! connection).
 
 use bytes::Bytes;
+use futures::TryFutureExt as _;
 use futures::future::join_all;
+use mortar_set::locks::{METADATA_START, try_each};
 use mortar_types::fop::{Entrylk, EntrylkCmd, EntrylkType, Flock, Inodelk, LockCmd, LockType};
 use mortar_types::{ChildSet, Errno, FopKind, Gfid, LkOwner, Outcome, Request, SubvolId, fop};
 
 use crate::Error;
 use crate::set::Session;
-
-/// Where AFR's metadata lock begins; a brick keeps exactly this range in a domain of its own.
-const METADATA_START: u64 = i64::MAX as u64 - 1;
 
 /// What is to be locked, on every child alike.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -117,14 +116,17 @@ impl Session<'_> {
 
     async fn lock_at_once(&self, lock: &Lock) -> Result<Attempt, Error> {
         let all = self.there;
-        let attempts = all.iter().map(|child| async move { (child, self.lock_one(child, lock, Wait::No).await) });
+        let attempt = |child| self.lock_one(child, lock, Wait::No).err_into();
+        let replies = try_each(self.set.children.len(), all, attempt, |early| self.unlock_on(early, lock)).await;
         let mut granted = ChildSet::NONE;
         let mut refusal = None;
-        for (child, outcome) in join_all(attempts).await {
-            match outcome {
-                Ok(()) => granted.insert(child),
-                Err(errno) if errno == Errno::EAGAIN => {}
-                Err(errno) => refusal = Some(lock.error(child, errno)),
+        for (child, reply) in replies.iter() {
+            match reply {
+                Some(Ok(())) => granted.insert(child),
+                Some(Err(failure)) if failure.errno != Errno::EAGAIN => {
+                    refusal = Some(lock.error(child, failure.errno))
+                }
+                _ => {}
             }
         }
         if granted == all {

@@ -148,3 +148,25 @@ async fn a_rename_does_not_keep_its_first_name_while_the_holder_of_the_second_ne
     idle().await;
     volume.assert_clean(&[&["b"]]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_is_not_held_on_one_brick_while_another_waits_for_early_changes() {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    idle().await;
+    volume.bricks[1].set_delay(|| Duration::from_secs(4));
+    let watch = async {
+        let mut held = Vec::new();
+        for _ in 0..2 {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            held.push(volume.bricks[0].locks_count());
+        }
+        volume.bricks[1].set_delay(|| Duration::ZERO);
+        held
+    };
+    let (made, held) = tokio::join!(client.mkdir(Gfid::ROOT, "d"), watch);
+    assert_eq!(held, [1, 0]);
+    assert!(made.is_ok() && volume.bricks.iter().all(|brick| brick.at(&["d"]).is_some()));
+    idle().await;
+    assert!(volume.bricks.iter().all(|brick| brick.locks_count() == 0));
+}

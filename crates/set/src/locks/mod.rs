@@ -16,8 +16,11 @@ pub mod posix;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use mortar_logic::compound::DataLock;
 use mortar_logic::replicate::lookup::final_errno;
 use mortar_types::fop::{Entrylk, EntrylkCmd, EntrylkType, Finodelk, Flock, Inodelk, LockCmd, LockType};
@@ -30,6 +33,10 @@ use crate::fds::OpenFd;
 /// GlusterFS's range for attribute changes; its locks translator keeps exactly this one apart from data
 /// (`locks/inodelk.c`).
 pub const METADATA_START: u64 = i64::MAX as u64 - 1;
+
+/// How long a lock is held on some children while others have not answered. These may be waiting for a client's early
+/// changes (ADR 14), and that client for this lock, on a brick where it has lost its claim. A failover takes less.
+const HELD_IN_PART_FOR: Duration = Duration::from_millis(1500);
 
 /// What to lock.
 #[derive(Clone, Debug)]
@@ -136,8 +143,8 @@ impl Locker {
     /// gives back what was granted and returns `None`.
     pub async fn try_lock<S: Scheme>(&self, call: &LockCall<S>, targets: ChildSet) -> Option<Locked> {
         let ctx = context(&call.owner);
-        let replies =
-            self.children.each(targets, |id| self.children.get(id).call(&ctx, call.request(self, id, Step::Try))).await;
+        let lock = |id| self.children.get(id).call(&ctx, call.request(self, id, Step::Try));
+        let replies = try_each(self.children.len(), targets, lock, |early| self.unlock(call, early)).await;
         let granted = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
         let errnos = errnos(&replies);
         if errnos.contains(&Errno::EAGAIN) {
@@ -183,6 +190,29 @@ impl Locker {
     /// The lock as it travels with other requests in one message.
     pub fn data_lock<S: Scheme>(&self, call: &LockCall<S>) -> DataLock {
         DataLock::new(self.domain.clone(), call.owner.clone())
+    }
+}
+
+/// Asks `targets` concurrently for a lock, without waiting for it. While some take longer than [`HELD_IN_PART_FOR`], the
+/// grants of the others are given back, and count as refused with EAGAIN. `children`: the size of the set.
+pub async fn try_each<T, Lock: Future<Output = Outcome<T>>, Unlock: Future<Output = ()>>(
+    children: usize,
+    targets: ChildSet,
+    lock: impl Fn(SubvolId) -> Lock,
+    unlock: impl Fn(ChildSet) -> Unlock,
+) -> SubvolMap<Option<Outcome<T>>> {
+    let mut replies = SubvolMap::from_fn(children, |_| None);
+    let mut asking: FuturesUnordered<_> = targets.iter().map(|id| lock(id).map(move |reply| (id, reply))).collect();
+    loop {
+        match tokio::time::timeout(HELD_IN_PART_FOR, asking.next()).await {
+            Ok(Some((id, reply))) => replies[id] = Some(reply),
+            Ok(None) => return replies,
+            Err(_) => {
+                let early = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
+                early.iter().for_each(|id| replies[id] = Some(Err(Errno::EAGAIN.into())));
+                Box::pin(unlock(early)).await;
+            }
+        }
     }
 }
 

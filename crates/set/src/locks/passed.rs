@@ -22,21 +22,23 @@ pub async fn pass_lock<S: Scheme>(
         return first_success(fds.send(ctx, &attempt, children.everybody(), fd.as_ref()).await);
     }
     let up = children.up_quorum()?;
-    let replies = fds.send(ctx, &attempt, up, fd.as_ref()).await;
+    let (attempt, fd) = (&attempt, fd.as_ref());
+    let lock = |id| fds.send_one(ctx, attempt.clone(), id, fd);
+    let unlock = |granted| async move { drop(fds.send(ctx, &as_unlock(attempt), granted, fd).await) };
+    let replies = super::try_each(children.len(), up, lock, unlock).await;
     let granted = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
     let refused =
         replies.iter().any(|(_, reply)| matches!(reply, Some(Err(failure)) if failure.errno == Errno::EAGAIN));
     if !refused {
         return first_success(replies);
     }
-    let undo = as_unlock(&request);
-    drop(fds.send(ctx, &undo, granted, fd.as_ref()).await);
+    unlock(granted).await;
     if !waits {
         return Err(Errno::EAGAIN.into());
     }
     let mut outcome = Err(Errno::ENOTCONN.into());
     for id in children.ids().filter(|id| up[*id]) {
-        let reply = fds.send_one(ctx, request.clone(), id, fd.as_ref()).await;
+        let reply = fds.send_one(ctx, request.clone(), id, fd).await;
         if outcome.is_err() {
             outcome = reply;
         }
