@@ -56,6 +56,11 @@ impl ChildSet {
         Self(self.0 & !other.0)
     }
 
+    /// Whether these are more than half of `children`.
+    pub const fn is_majority_of(self, children: usize) -> bool {
+        2 * self.len() > children
+    }
+
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }

@@ -22,6 +22,11 @@ impl Failure {
         self.xdata.as_ref().is_some_and(|xdata| xdata.contains(crate::keys::COPY_AWAY))
     }
 
+    /// See [`Self::lacks_a_copy`].
+    pub fn without_good_copy() -> Self {
+        Self { errno: Errno::EIO, xdata: Some(Dict::new().with(crate::keys::COPY_AWAY, crate::Value::Int(1))) }
+    }
+
     /// See [`Context::takes_volfiles`].
     pub fn outdated() -> Self {
         let mut xdata = None;

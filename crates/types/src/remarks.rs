@@ -13,7 +13,8 @@ pub struct Remarks {
     pub lacks_lock: bool,
     /// On a failure: see [`crate::Context::takes_volfiles`].
     pub is_outdated: bool,
-    /// On LOOKUP: fewer copies than a quorum have shown the name. If its creation has failed, a heal may remove it.
+    /// On LOOKUP and STAT: fewer copies than a quorum have shown the name or inode. It cannot be opened yet, and if its
+    /// creation has failed, a heal may remove it.
     pub lacks_quorum: bool,
     /// On FSYNCDIR: names whose removal a power cut may have undone, and which this replica set lacks now.
     pub still_removed: Vec<Bytes>,

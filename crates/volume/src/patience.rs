@@ -454,7 +454,7 @@ mod tests {
                 return Ok(reply);
             }
             self.0.fop(ctx, create("lock", Gfid([8; 16]))).await?;
-            Err(Failure { errno: Errno::EIO, xdata: Some(Dict::new().with(keys::COPY_AWAY, Value::Int(1))) })
+            Err(Failure::without_good_copy())
         }
     }
 

@@ -13,7 +13,7 @@ use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::state::members::Members;
 use crate::state::memory::{Dir, Hint, Memories, Name};
-use crate::state::subvols::Subvol;
+use crate::state::subvols::{Subvol, failures};
 use crate::steps::ask::{ask, look_everywhere, nameless};
 use crate::steps::links;
 use crate::steps::lock::{LockRequest, Locker};
@@ -145,6 +145,7 @@ impl Removals {
     }
 
     async fn unlink_at(&self, ctx: &Context, at: &Arc<Subvol>, request: &Unlink) -> Outcome<Removed> {
+        let name = (request.parent, request.name.clone());
         let mut request = request.clone();
         request.xdata.get_or_insert_with(Dict::new).set(keys::IATT_IN_XATTR, Value::Int(1));
         let reply = at.fop(ctx, request).await?;
@@ -152,7 +153,8 @@ impl Removals {
             reply.xdata.as_ref().and_then(|xdata| xdata.get(keys::IATT_IN_XATTR)).and_then(Value::as_iatt).copied();
         let link = victim.filter(linkto::may_be_link).map(|stat| stat.gfid);
         if let Some(gfid) = link
-            && let Some(data) = self.elsewhere(ctx, gfid).await
+            && let Some(data) =
+                self.elsewhere(ctx, gfid).await.inspect_err(|_| self.old_sources.remove_later(&name, gfid))?
         {
             return Ok(Removed::Link { gfid, data });
         }
@@ -199,13 +201,17 @@ impl Removals {
     }
 
     /// The subvolume that has the data of `gfid`, asked after an unlink has removed what may have been only a link
-    /// file.
-    async fn elsewhere(&self, ctx: &Context, gfid: Gfid) -> Option<Arc<Subvol>> {
+    /// file. Fails if a subvolume that may have the data does not answer.
+    async fn elsewhere(&self, ctx: &Context, gfid: Gfid) -> Outcome<Option<Arc<Subvol>>> {
         let set = self.members.set();
         let replies = look_everywhere(&internal(ctx), &set, &nameless(gfid), None).await;
         let is_data = |reply: &LookupReply| linkto::target(&reply.stat, reply.xdata.as_ref()).is_none();
         let found = replies.iter().find(|(_, reply)| matches!(reply, Some(Ok(reply)) if is_data(reply)));
-        found.map(|(id, _)| Arc::clone(set.get(id)))
+        if found.is_none() && failures(&replies).any(Failure::lacks_a_brick) {
+            cov_mark::hit!(file_of_a_removed_link_file_may_be_away);
+            return Err(Errno::ENOTCONN.into());
+        }
+        Ok(found.map(|(id, _)| Arc::clone(set.get(id))))
     }
 }
 

@@ -202,13 +202,12 @@ pub(crate) fn failures<T>(replies: &Replies<T>) -> impl Iterator<Item = &Failure
 
 #[cfg(test)]
 mod tests {
-    use mortar_types::{Dict, Value, keys};
 
     use super::*;
 
     #[test]
     fn a_caller_waits_for_an_absent_copy_unless_another_subvolume_has_failed_for_good() {
-        let away = Failure { errno: Errno::EIO, xdata: Some(Dict::new().with(keys::COPY_AWAY, Value::Int(1))) };
+        let away = Failure::without_good_copy();
         let [missing, cut_off, loss] = [Errno::ENOENT, Errno::ENOTCONN, Errno::EIO].map(Failure::from);
         assert!(worst([&missing, &away, &cut_off]).lacks_a_brick());
         assert!(!worst([&loss, &away]).lacks_a_brick() && !worst([&away, &loss]).lacks_a_brick());

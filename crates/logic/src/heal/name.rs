@@ -76,7 +76,7 @@ pub fn decide(direction: &EntryDecision, seen: &SubvolMap<NameOnChild>) -> Resul
 /// unaccused copies of a directory that has not been compared since a crash. Clients may have gone on using the inode, and
 /// what they have synced in it must not go with its name.
 pub fn survivor(source: SubvolId, uneven: ChildSet, seen: &SubvolMap<NameOnChild>) -> Option<(SubvolId, Gfid)> {
-    let has_majority = |child| seen.iter().filter(|(_, other)| **other == seen[child]).count() * 2 > seen.len();
+    let has_majority = |child| seen.select(|_, other| *other == seen[child]).is_majority_of(seen.len());
     uneven.iter().filter(|child| seen[*child] != seen[source]).find_map(|child| match seen[child] {
         NameOnChild::Present { gfid, .. } if !gfid.is_null() => {
             (seen[source] == NameOnChild::Absent || has_majority(child)).then_some((child, gfid))
@@ -180,7 +180,7 @@ fn follow_majority(children: ChildSet, right: ChildSet, seen: &SubvolMap<NameOnC
         return None;
     }
     let alike = |child| children.filter(|other| seen[other] == seen[child]);
-    let majority = children.iter().map(alike).find(|alike| alike.len() * 2 > seen.len())?;
+    let majority = children.iter().map(alike).find(|alike| alike.is_majority_of(seen.len()))?;
     let model = majority.first()?;
     let wrong = children.minus(majority);
     let delete = wrong.filter(|child| matches!(seen[child], NameOnChild::Present { .. }));

@@ -28,6 +28,8 @@ pub struct Readable {
     /// The copies that have missed no change of contents or names: as `data`, and also arbiters, which know the names as
     /// well as any other copy.
     pub informed: ChildSet,
+    /// As `metadata`, and also arbiters, from which a heal can take attributes.
+    pub metadata_sources: ChildSet,
     /// The copies that have the last change of a file, as far as that can be told without an accusation. Reads prefer them.
     /// A missed link or unlink is recorded on the directory, and a write that GlusterFS's client has left out is recorded late.
     pub latest: ChildSet,
@@ -77,7 +79,7 @@ pub fn interpret(reports: &SubvolMap<Option<InodeReport>>, arbiter: Option<Child
     let kind = reports.iter().find_map(|(_, report)| Some(report.as_ref()?.kind)).unwrap_or(FileType::Regular);
     let [data, metadata] = [content_slot(kind), Slot::Metadata].map(|slot| unaccused(&said, slot, arbiter, quorum));
     let latest = latest(reports);
-    let mut readable = Readable { data, metadata, informed: data, latest };
+    let mut readable = Readable { data, metadata, informed: data, metadata_sources: metadata, latest };
     let is_directory = |report: &InodeReport| content_slot(report.kind) == Slot::Entry;
     readable.informed = if reports.iter().any(|(_, report)| report.as_ref().is_some_and(is_directory)) {
         most_marked(&reports.map(|_, report| report.as_ref().map(|report| report.counters.dirty)), readable.data)

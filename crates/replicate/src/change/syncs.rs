@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mortar_types::fop::{Fsync, Fsyncdir, Lookup};
-use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Remarks, Reply, Request, keys};
+use mortar_types::{Context, Errno, Failure, Fd, Gfid, Outcome, Remarks, Reply, Request, keys};
 
 use super::confirm::confirm;
 use super::data::DataChanges;
@@ -59,7 +59,9 @@ impl Syncs<'_> {
         let mut removed = Vec::new();
         // The lookups come first: one may heal its name, and the sync must cover that.
         for (name, wanted) in self.losses.names(dir, fd) {
-            if self.is_right(ctx, dir, &name, wanted).await? {
+            // A sync without an fd is for a set that seems to lack the directory, and its caller heeds only EIO.
+            let unknown = |failure| if fd.is_anonymous() { Failure::without_good_copy() } else { failure };
+            if self.is_right(ctx, dir, &name, wanted).await.map_err(unknown)? {
                 self.losses.forget_name(dir, &name);
                 removed.extend(wanted.is_none().then_some(name));
             }

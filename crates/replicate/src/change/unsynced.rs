@@ -256,7 +256,7 @@ impl Unsynced {
         let outcome = match self.children.check_quorum(synced) {
             Ok(()) => synced_everywhere(replies),
             // Another client has removed the directory. Fewer copies may only have missed its creation.
-            Err(_) if 2 * gone.len() > self.children.len() => Err(Errno::ESTALE.into()),
+            Err(_) if gone.is_majority_of(self.children.len()) => Err(Errno::ESTALE.into()),
             Err(failure) => Err(failure),
         };
         (synced, outcome)

@@ -164,7 +164,7 @@ impl Copies {
         if !has_lost.is_empty() && (is_dir || !takes_removed && has_a_name(&replies)) {
             let informed = self.changelogs.find_informed(gfid, &self.changelogs.reports(&replies)).await;
             // The copy that has the file may be unable to tell its directory, whose marks would decide.
-            let is_outvoted = self.children.quorum.is_configured() && 2 * has_lost.len() > self.children.len();
+            let is_outvoted = self.children.quorum.is_configured() && has_lost.is_majority_of(self.children.len());
             let is_certain = is_dir || !informed.is_empty() || is_outvoted || self.changelogs.fences.are_fenced(among);
             if informed.and(among).is_empty() && is_certain {
                 // It was removed. A stale copy would go on showing names in a directory, or stand in for a file that

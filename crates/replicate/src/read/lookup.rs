@@ -14,8 +14,8 @@ use mortar_set::locks::gate::Name;
 use mortar_set::locks::is_gone;
 use mortar_types::fop::{Lookup, LookupReply, Stat, StatReply};
 use mortar_types::{
-    ChildSet, Context, Dict, Errno, FileType, Gfid, Iatt, Outcome, Pid, Remarks, Reply, SubvolId, SubvolMap, Value,
-    keys,
+    ChildSet, Context, Dict, Errno, Failure, FileType, Gfid, Iatt, Outcome, Pid, Remarks, Reply, SubvolId, SubvolMap,
+    Value, keys,
 };
 
 use tokio::time::Instant;
@@ -191,10 +191,20 @@ impl Lookups {
                 let among = if named && is_file { among.or(having) } else { among };
                 let mut reply =
                     self.answer_from_good_copy(ctx, request, &mut survey, among, judged.suspect, flaws).await?;
-                if named && !self.children.quorum.is_met(having, self.children.len()) {
+                if !self.children.quorum.is_met(having, self.children.len()) {
                     Remarks::of_mut(reply.xdata_mut()).lacks_quorum = true;
                 }
                 Ok(reply)
+            }
+            // A rename was given up half-way beside a stale copy. The heal compares the others when that one is done.
+            LookupDecision::Fail(Errno::EIO)
+                if named
+                    && survey
+                        .parent_readable
+                        .is_some_and(|informed| (2..self.children.len()).contains(&informed.len())) =>
+            {
+                self.hints.forget(request.parent, &request.name);
+                Err(Failure::without_good_copy())
             }
             LookupDecision::Fail(errno) => {
                 if let Some(parent) = &parent {
@@ -541,7 +551,7 @@ pub(crate) fn identity(reports: &SubvolMap<rules::LookupReport>, among: ChildSet
 }
 
 /// The failure of a child that failed with this errno: the layers above may need its xdata.
-pub(crate) fn failure_with(mut replies: LookupReplies, errno: Errno) -> mortar_types::Failure {
+pub(crate) fn failure_with(mut replies: LookupReplies, errno: Errno) -> Failure {
     replies
         .iter_mut()
         .find_map(|(_, reply)| match reply.take() {

@@ -22,9 +22,7 @@ use futures::stream::FuturesUnordered;
 use mortar_logic::replicate::read_child;
 use mortar_logic::replicate::read_child::HashMode;
 use mortar_set::children::Children;
-use mortar_types::{
-    ChildSet, Context, Dict, Errno, Failure, FileType, Gfid, Outcome, Reply, Request, SubvolId, Value, keys,
-};
+use mortar_types::{ChildSet, Context, Errno, Failure, FileType, Gfid, Outcome, Remarks, Reply, Request, SubvolId};
 use tokio::time::Instant;
 
 use crate::inode::{Inode, LastLookup};
@@ -90,7 +88,7 @@ impl Reader {
         let known = self.copies.known(ctx, &inode, fd).await?;
         let known = self.with_own_changes(ctx, &inode, fd, known).await?;
         let told = inode.told_size.get();
-        let reply = match self.read_at(ctx, gfid, fd, &request, &known, told).await {
+        let mut reply = match self.read_at(ctx, gfid, fd, &request, &known, told).await {
             // All copies cached as good are down. Ask again: another copy may have been healed since.
             Err(failure) if failure.errno == Errno::ENOTCONN => {
                 let again = self.copies.refresh(ctx, &inode, fd).await.map_err(|_| failure)?;
@@ -101,6 +99,11 @@ impl Reader {
         };
         if let Some(size) = end_of_file(&request, &reply) {
             inode.told_size.tell(size, told);
+        }
+        if matches!(request, Request::Stat(_))
+            && !self.children.quorum.is_met(known.readable.metadata_sources, self.children.len())
+        {
+            Remarks::of_mut(reply.xdata_mut()).lacks_quorum = true;
         }
         Ok(reply)
     }
@@ -146,9 +149,8 @@ impl Reader {
         if untried.is_empty() {
             // With good contents on one copy and good attributes on another there is no split-brain, and a heal soon
             // makes one of them whole. The heal of the attributes itself may accuse the copy with the contents.
-            let will_heal = !known.readable.data.is_empty() && !known.readable.metadata.is_empty();
-            let xdata = will_heal.then(|| Dict::new().with(keys::COPY_AWAY, Value::Int(1)));
-            return Err(Failure { errno: Errno::EIO, xdata });
+            let will_heal = !known.readable.data.is_empty() && !known.readable.metadata_sources.is_empty();
+            return Err(if will_heal { Failure::without_good_copy() } else { Errno::EIO.into() });
         }
         let is_short = |reply: &Reply| end_of_file(request, reply).is_some_and(|end| end < told);
         let mut short = None;

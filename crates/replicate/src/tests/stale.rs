@@ -845,3 +845,33 @@ async fn a_mover_does_not_find_a_file_whose_only_good_copy_is_silent() {
         assert_eq!(size().await, Err(Errno::ENOTCONN), "{errno}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_waits_for_the_heal_if_only_the_arbiter_has_the_attributes() {
+    let volume = Volume::new(3);
+    let client = || volume.client_with(|options| options.arbiter_count = 1);
+    let (gfid, _) = client().file("f").await;
+    idle().await;
+    for (witness, accused) in [(0, 1), (1, 0), (2, 0), (2, 1)] {
+        let missed_attributes = vec![0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0];
+        volume.bricks[witness].plant_xattr(gfid, &format!("trusted.afr.v-client-{accused}"), missed_attributes);
+    }
+    let failure = client().fop(Stat { gfid, xdata: None }).await.unwrap_err();
+    assert_eq!((failure.errno, failure.lacks_a_copy()), (Errno::EIO, true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lookup_waits_for_the_heal_of_a_half_made_rename_beside_a_stale_copy() {
+    let volume = Volume::new(3);
+    let client = volume.client();
+    client.file("f").await;
+    volume.bricks[0].set_up(false);
+    client.file("new").await;
+    client.layer.quiesce().await;
+    let (old_name, new_name) = (Bytes::from_static(b"new"), Bytes::from_static(b"f"));
+    let rename = Rename { old_parent: Gfid::ROOT, new_parent: Gfid::ROOT, old_name, new_name, xdata: None };
+    volume.bricks[1].connect().call(&Context::default(), rename.into()).await.unwrap();
+    volume.bricks[0].set_up(true);
+    let failure = volume.client().lookup(Gfid::ROOT, "f").await.unwrap_err();
+    assert_eq!((failure.errno, failure.lacks_a_copy()), (Errno::EIO, true));
+}

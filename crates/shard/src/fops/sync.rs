@@ -96,13 +96,13 @@ async fn is_lost(target: Target<'_>, root: &Context, index: u64) -> Outcome<bool
 
 #[cfg(test)]
 mod tests {
-    use mortar_types::{Dict, Failure, Value, keys};
+    use mortar_types::Failure;
 
     use super::*;
 
     #[test]
     fn the_loss_of_one_piece_is_reported_although_another_waits_for_a_brick() {
-        let copy_away = Failure { errno: Errno::EIO, xdata: Some(Dict::new().with(keys::COPY_AWAY, Value::Int(1))) };
+        let copy_away = Failure::without_good_copy();
         let loss = || Err(Failure::from(Errno::EIO));
         for waits in [Errno::ENOTCONN.into(), copy_away].map(Err) {
             assert_eq!([worse(waits.clone(), loss()), worse(loss(), waits.clone())], [loss(), loss()]);

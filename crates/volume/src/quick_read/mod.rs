@@ -30,8 +30,8 @@ use mortar_types::fop::{
 };
 use mortar_types::open_flags::O_DIRECT;
 use mortar_types::{
-    Abilities, Context, Dict, Exclusivity, Fd, Fops, Gfid, Iatt, Outcome, PROMISED_FOR, RecallGuard, Recalled, Reply,
-    Request, Upcall, UpcallSink, Value, keys,
+    Abilities, Context, Dict, Exclusivity, Fd, Fops, Gfid, Iatt, Outcome, PROMISED_FOR, RecallGuard, Recalled, Remarks,
+    Reply, Request, Upcall, UpcallSink, Value, keys,
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -197,9 +197,14 @@ impl QuickReadCore {
     }
 
     fn learn(&self, stat: &Iatt, xdata: Option<&mut Dict>, sent: cache::RequestTime) {
+        let lacks_quorum = Remarks::of(xdata.as_deref()).lacks_quorum;
         let content = xdata.and_then(|xdata| xdata.remove(keys::CONTENT));
         if !stat.is_regular() || stat.gfid.is_null() {
             return;
+        }
+        if lacks_quorum {
+            // A deferred open could not be made up for before another client removes the file.
+            return self.cache.forget(stat.gfid, Instant::now());
         }
         match content.as_ref().and_then(Value::as_bytes) {
             Some(data) if data.len() as u64 <= self.options.file_bytes_max => {
@@ -211,8 +216,8 @@ impl QuickReadCore {
 
     async fn stat(&self, ctx: &Context, request: Stat) -> Outcome<Reply> {
         let sent = self.cache.sent(Instant::now());
-        let reply = self.child.fop(ctx, request).await?;
-        self.cache.confirm(&reply.stat, sent, self.child.abilities().promises);
+        let mut reply = self.child.fop(ctx, request).await?;
+        self.learn(&reply.stat, reply.xdata.as_mut(), sent);
         Ok(reply.into())
     }
 

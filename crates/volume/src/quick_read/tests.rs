@@ -258,6 +258,20 @@ async fn an_unlinked_file_that_is_open_can_still_be_read() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_open_that_no_quorum_could_make_is_not_deferred() {
+    let (volume, _) = Volume::new().await;
+    let writer = volume.plain_client();
+    volume.bricks[1].set_up(false);
+    let gfid = writer.put("g", b"new").await;
+    volume.settle().await;
+    volume.bricks[2].set_up(false);
+    volume.bricks[1].set_up(true);
+    let client = volume.client();
+    client.lookup("g").await.unwrap();
+    assert_eq!(client.open(gfid, 0).await.unwrap_err().errno, Errno::ENOTCONN);
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_was_made_read_and_removed_is_forgotten() {
     let (volume, _) = Volume::new().await;
     let layer = QuickRead::new(Options::new("v-quick-read"), volume.replicate());

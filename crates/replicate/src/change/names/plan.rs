@@ -116,9 +116,7 @@ impl NameChanges {
             Request::Unlink(r) => one(r.parent, &r.name, None),
             Request::Rmdir(r) => {
                 let victim = match self.resolve(ctx, r.parent, &r.name).await? {
-                    None if self.children.lost_power_lately() => {
-                        Box::pin(self.resolve_on_any(ctx, r.parent, &r.name)).await
-                    }
+                    None => Box::pin(self.resolve_on_any(ctx, r.parent, &r.name)).await,
                     found => found,
                 };
                 Plan { victims: directory(victim), ..one(r.parent, &r.name, None) }
@@ -140,11 +138,11 @@ impl NameChanges {
         })
     }
 
-    /// What a name leads to on some copy. After a power cut, a heal may yet give it to a good copy that lacks it.
+    /// What a name leads to on some informed copy. After a power cut, a heal may yet give it to another one that lacks it.
     async fn resolve_on_any(&self, ctx: &Context, parent: Gfid, name: &Bytes) -> Option<Hint> {
         let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
-        let replies =
-            typed(self.children.broadcast(&Context::internal(ctx.pid), self.children.up(), &lookup.into()).await);
+        let informed = self.reader.copies.changelogs.informed_of(parent).await;
+        let replies = typed(self.children.broadcast(&Context::internal(ctx.pid), informed, &lookup.into()).await);
         let found = replies.iter().find_map(|(_, reply)| Hint::of(&reply.as_ref()?.as_ref().ok()?.stat))?;
         cov_mark::hit!(victim_is_on_another_copy_only);
         Some(found)

@@ -249,7 +249,8 @@ impl NameChanges {
             let data = self.children.arbiters.filter(|_| kind == FileType::Regular);
             let data = data.map_or(verdict.done, |arbiters| verdict.done.minus(arbiters));
             let done = || verdict.done;
-            let readable = Readable { data, metadata: done(), informed: done(), latest: done() };
+            let readable =
+                Readable { data, metadata: done(), informed: done(), metadata_sources: done(), latest: done() };
             let generation = self.children.generation();
             self.inodes.get(stat.gfid).learn(LastLookup { generation, learnt: Instant::now(), kind, readable });
         }
