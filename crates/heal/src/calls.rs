@@ -101,11 +101,12 @@ impl<'a> Calls<'a> {
         }
     }
 
-    /// Whether the child lacks an inode because a client has removed it there while another copy was away.
-    pub(super) async fn has_removed(&self, child: SubvolId, gfid: Gfid) -> bool {
+    /// Whether the child lacks an inode, and has a tombstone of this `kind` for it: [`keys::TOMBSTONE`] or
+    /// [`keys::UNASKED_TOMBSTONE`].
+    pub(super) async fn has_removed(&self, child: SubvolId, gfid: Gfid, kind: &str) -> bool {
         let asked = Dict::new().with(keys::TOMBSTONE, Value::Int(1));
         let found = self.call(child, nameless(gfid, Some(asked))).await;
-        found.is_err_and(|failure| failure.xdata.is_some_and(|xdata| xdata.contains(keys::TOMBSTONE)))
+        found.is_err_and(|failure| failure.xdata.is_some_and(|xdata| xdata.contains(kind)))
     }
 
     /// As [`path::path`], from one child.

@@ -223,6 +223,9 @@ pub const KEEP_LAST_NAME: &str = "mortar.keep-last-name";
 /// On UNLINK, RMDIR and RENAME: remember the inode that loses its name. On a LOOKUP by gfid: the failure has the key too
 /// if the inode is remembered.
 pub const TOMBSTONE: &str = "mortar.tombstone";
+/// In the failure of such a LOOKUP: a client that cannot ask for [`TOMBSTONE`] has removed the inode here. Other copies may
+/// have gone on using it.
+pub const UNASKED_TOMBSTONE: &str = "mortar.unasked-tombstone";
 /// On UNLINK: EBUSY unless the name leads to this gfid. A brick that does not know the key removes the name.
 pub const ONLY_INODE: &str = "mortar.only-inode";
 

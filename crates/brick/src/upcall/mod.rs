@@ -307,6 +307,16 @@ impl PromiseLayer {
         promised.or_else(|| self.enabled.load(Ordering::Relaxed).then(|| self.options.read().timeout))
     }
 
+    /// Whether this is a replica, and the client a mount that is not Mortar's.
+    fn is_foreign(&self, client: ClientId) -> bool {
+        self.options.read().is_replica
+            && self
+                .clients
+                .read()
+                .get(&client)
+                .is_some_and(|client| client.activity.is_some() && client.mount.is_none())
+    }
+
     async fn watched(&self, ctx: &Context, mut request: Request, is_at_work: bool) -> Outcome<Reply> {
         if counts(request.kind()) {
             self.orphans.wait(&mut request).await;
@@ -330,14 +340,16 @@ impl PromiseLayer {
             return self.look(ctx, request, believes, is_at_work).await;
         }
         let moved = moved_files::leaving(ctx, &request);
-        let buried = if Tombstones::concern(&request) { Box::pin(self.victim(&request)).await } else { None };
+        let is_asked = Tombstones::concern(&request);
+        let is_buried = is_asked || request.made_and_removed().1.is_some() && self.is_foreign(ctx.client);
+        let buried = if is_buried && victim.is_none() { Box::pin(self.victim(&request)).await } else { victim };
         let reply = self.pass(ctx, request).await?;
         if let Some(begun) = begun {
             self.recent.end(begun, &reply, self.started.elapsed());
         }
         self.tombstones.note_made(&reply);
-        if let Some(gfid) = buried {
-            Box::pin(self.tombstones.leave_if_gone(&*self.inner, gfid)).await;
+        if let Some(gfid) = buried.filter(|_| is_buried) {
+            Box::pin(self.tombstones.leave_if_gone(&*self.inner, gfid, is_asked)).await;
         }
         let effects = effects.completed(&reply);
         if is_at_work && let Some(client) = self.clients.read().get(&ctx.client) {

@@ -461,7 +461,6 @@ impl<'a> EntryHeal<'a> {
         if !begun.entry.asks_for_heal(session.there) && !begun.crawl.asks_for_heal(session.there) {
             return Ok(());
         }
-        self.healed.changed = true;
         let names = session.undo(&begun.entry, good, failed);
         let mut crawl = session.undo(&begun.crawl, good, failed);
         for (child, names) in names.iter() {
@@ -477,6 +476,9 @@ impl<'a> EntryHeal<'a> {
                 }
             }
         }
+        // A sweep goes round again as long as something changes.
+        self.healed.changed |=
+            names.iter().chain(crawl.iter()).any(|(_, it)| it.as_ref().is_some_and(|it| !it.is_zero()));
         let xdata = failed.is_empty().then(purge);
         session
             .correct(self.dir, FileType::Directory, &[(Slot::Entry, names), (Slot::Data, crawl)], xdata.as_ref())

@@ -7,7 +7,7 @@ use mortar_logic::heal::entry::EntryDecision;
 use mortar_logic::heal::name::{
     Conflict, NameOnChild, NamePlan, decide, removal_by_quorum, replacement_by_quorum, settle, settle_undone, survivor,
 };
-use mortar_types::{ChildSet, Errno, FileType, FopKind, Gfid, Iatt, SubvolId, SubvolMap};
+use mortar_types::{ChildSet, Errno, FileType, FopKind, Gfid, Iatt, SubvolId, SubvolMap, keys};
 
 use crate::calls::nameless;
 use crate::entry::batch::SiblingInodes;
@@ -76,6 +76,21 @@ pub(super) struct NameOutcome {
 impl NameHeal<'_> {
     /// Decides what the name needs. A lost brick is an error, and ends the heal of the whole directory.
     pub(super) async fn decide(self, found: &NameOnCopies) -> Result<Decided, Error> {
+        let mut decided = self.plan(found).await?;
+        if let (
+            Decided::Left(NameOutcome { failures, conflict: None, .. }),
+            EntryDecision::Follow { source, sinks, .. },
+        ) = (&mut decided, *self.direction)
+        {
+            // What holds one sink up leaves the name unhealed on all, so each that differs must stay accused.
+            let has_failed = |sink| failures.iter().any(|(failed, _)| *failed == sink);
+            let waiting = sinks.filter(|sink| found.seen[sink] != found.seen[source] && !has_failed(sink));
+            failures.extend(waiting.iter().map(|sink| (sink, Error::NotAllUp)));
+        }
+        Ok(decided)
+    }
+
+    async fn plan(self, found: &NameOnCopies) -> Result<Decided, Error> {
         let (decided, unfinished) = match self.proven_removal(found).await? {
             Some(removal) => {
                 cov_mark::hit!(merge_leaves_a_removed_name_out);
@@ -125,6 +140,7 @@ impl NameHeal<'_> {
             return Ok(Decided::awaits_absent_brick(lacking));
         };
         let plan = self.without_removed_inode(plan, &found.seen).await;
+        let plan = self.without_unfilled_file(plan, found).await;
         Ok(if plan.is_nothing() { Decided::Right } else { Decided::Heal(plan) })
     }
 
@@ -157,7 +173,7 @@ impl NameHeal<'_> {
         let Some(mut removal) = removal_by_quorum(self.direction, self.outvoted, &found.seen) else { return Ok(None) };
         let (session, all) = (self.session, self.session.set.all());
         let lacking = all.minus(removal.delete);
-        let is_majority = lacking.len() * 2 > all.len();
+        let is_majority = lacking.is_majority_of(all.len());
         for holder in removal.delete.iter() {
             if let NameOnChild::Present { gfid, kind: FileType::Directory } = found.seen[holder] {
                 if !is_majority {
@@ -279,10 +295,34 @@ impl NameHeal<'_> {
         NamePlan { delete: holders, ..NamePlan::default() }
     }
 
+    /// Changes the plan to a removal if the file is empty wherever it is left, and GlusterFS's client has removed it from a
+    /// copy that has missed nothing. A heal may have been about to fill it from there.
+    async fn without_unfilled_file(&self, plan: NamePlan, found: &NameOnCopies) -> NamePlan {
+        let Some(model) = plan.from.and_then(|from| found.inodes[from].as_ref()) else { return plan };
+        let holders = self.session.there.minus(plan.create);
+        let is_empty = |child| {
+            found.inodes[child].as_ref().is_some_and(|inode| {
+                inode.stat.gfid == model.stat.gfid
+                    && inode.stat.is_regular()
+                    && inode.stat.size == 0
+                    && inode.link_target.is_none()
+            })
+        };
+        if !self.session.is_complete() || !plan.delete.is_empty() || !holders.iter().all(is_empty) {
+            return plan;
+        }
+        for child in plan.create.and(self.unaccused).iter() {
+            if self.session.has_removed(child, model.stat.gfid, keys::UNASKED_TOMBSTONE).await {
+                return NamePlan { delete: holders, ..NamePlan::default() };
+            }
+        }
+        plan
+    }
+
     /// Whether each of `children` remembers that it has removed the inode.
     async fn is_removed_on(&self, children: ChildSet, gfid: Gfid) -> bool {
         for child in children.iter() {
-            if !self.session.has_removed(child, gfid).await {
+            if !self.session.has_removed(child, gfid, keys::TOMBSTONE).await {
                 return false;
             }
         }

@@ -14,7 +14,7 @@ use mortar_types::{
 use crate::bricks::Cluster;
 use crate::files::Files;
 use crate::scenarios::{assert_healed, heal};
-use crate::tree::{assert_same, index};
+use crate::tree::{assert_same, index, xattr};
 
 #[tokio::test]
 async fn two_of_three_replicas_missed_different_things() {
@@ -148,6 +148,42 @@ async fn a_full_sweep_goes_on_where_a_listing_with_attributes_fails() {
     set.children = set.children.map(|_, child| Arc::new(WithoutReaddirp(Arc::clone(child))) as Arc<dyn Fops>);
     assert_eq!(full_sweep(&set, &Progress::default()).await.unwrap().left, []);
     assert_eq!(std::fs::read(stale).unwrap(), b"whole");
+}
+
+/// A brick that cannot look one name up.
+struct WithSickName(Arc<dyn Fops>, &'static str);
+
+#[async_trait::async_trait]
+impl Fops for WithSickName {
+    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        match &request {
+            Request::Lookup(lookup) if lookup.name == self.1 => Err(Errno::EIO.into()),
+            _ => self.0.call(ctx, request).await,
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_sink_stays_accused_of_a_name_that_another_sink_cannot_look_up() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(3);
+    let files = Files(&cluster.client.top);
+    files.create("mail", b"text").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.down(1);
+    files.unlink("mail").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.accuse(0, 2).await;
+    let mut set = cluster.set();
+    set.children[SubvolId(2)] = Arc::new(WithSickName(Arc::clone(&set.children[SubvolId(2)]), "mail"));
+    assert_ne!(index_sweep(&set, ChildSet::all(3), &Progress::default()).await.unwrap().left, []);
+    let mark = xattr(&cluster.bricks[0].root, "trusted.afr.v-client-1").unwrap();
+    assert!(cluster.bricks[1].root.join("mail").exists() && mark[8..] != [0; 4], "{mark:?}");
+    heal(&cluster).await;
+    assert_healed(&cluster);
+    assert!(!cluster.bricks[0].root.join("mail").exists());
 }
 
 #[tokio::test]

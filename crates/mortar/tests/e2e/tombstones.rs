@@ -1,5 +1,9 @@
 //! What was removed while a copy was away does not come back under a name that only this copy has.
 
+use anyhow::Result;
+use mortar_testkit::needs::{self, Need};
+
+use crate::cluster::{self, SPOOL, Systems, must};
 use crate::steps::{PATIENCE, in_fresh_mount, run, soon, started, stop_brick, volume};
 
 #[test]
@@ -35,7 +39,33 @@ fn an_outdated_accusation_brings_no_removed_tree_back() {
             setfattr -n trusted.afr.imap0-client-$n -v 0x000000000000000000000001 /srv/gfs/c/top; done")?;
         in_fresh_mount(&lab, "rm -r top/tree")?;
         volume(&lab, "start imap0 force")?;
-        crate::cluster::healed(&lab, PATIENCE)?;
+        cluster::healed(&lab, PATIENCE)?;
         gfs1.ok("! find /srv/gfs/[abc]/top -mindepth 1 | grep .").map(drop)
     });
+}
+
+#[test]
+fn a_mail_that_glusterfs_has_removed_does_not_come_back_empty() {
+    let wanted = cluster::with_glusterfs(&[&needs::LAB[..], &[Need::Program("nft", "nftables")]].concat());
+    if needs::met("a_mail_that_glusterfs_has_removed_does_not_come_back_empty", &wanted) {
+        must(does_not_come_back_empty());
+    }
+}
+
+fn does_not_come_back_empty() -> Result<()> {
+    let lab = cluster::imap0_of(Systems::THEIR_CLIENT)?;
+    let (gfs1, gfs2, kolab) = (lab.host("gfs1"), lab.host("gfs2"), lab.host("kolab"));
+    cluster::mount_at(&lab, "kolab", SPOOL)?;
+    cluster::both_bricks_written(&lab)?;
+    kolab.ok(&format!("cd {SPOOL} && mkdir cur && echo 1 | tee cur/unfilled cur/whole && sync cur/* cur"))?;
+    gfs2.ok("gluster volume set imap0 cluster.self-heal-daemon off")?;
+    let refusal = format!("type filter hook input priority 0; ip saddr {} ip protocol tcp", kolab.address());
+    gfs2.ok(&format!("nft 'table ip cut {{ chain in {{ {refusal} reject with tcp reset; }}; }}'"))?;
+    kolab.ok(&format!("stat -f {SPOOL} && rm {SPOOL}/cur/* && umount {SPOOL}"))?;
+    // As if the client had failed before its accusation, while a heal had made one of the files and not yet filled it.
+    gfs1.ok("setfattr -x trusted.afr.imap0-client-1 /srv/gfs/brick/cur")?;
+    gfs2.ok(": >/srv/gfs/brick/cur/unfilled && gluster volume set imap0 cluster.self-heal-daemon on")?;
+    soon(gfs1, "gluster volume heal imap0 full && test -s /srv/gfs/brick/cur/whole")?;
+    soon(gfs2, "test ! -e /srv/gfs/brick/cur/unfilled")?;
+    gfs1.ok("test ! -e /srv/gfs/brick/cur/unfilled").map(drop)
 }
