@@ -43,7 +43,7 @@ fn a_lead_that_has_lost_its_locks_does_not_leave_the_arbiter_as_the_only_good_co
 #[test]
 fn a_paused_mount_does_not_go_on_with_the_one_copy_that_has_kept_its_lock() {
     cov_mark::check!(lock_is_revoked_before_its_change);
-    check(Setup { scenario: Scenario::Replicate2, operations: 15, ..MOUNTS }, "freeze,pause", [3275]);
+    check(Setup { scenario: Scenario::Replicate2, operations: 15, ..MOUNTS }, "freeze,pause", [20, 125, 193]);
 }
 
 #[test]

@@ -368,3 +368,21 @@ fn a_rename_and_two_hosts_that_lack_different_bricks_do_not_wait_in_a_circle() {
     let setup = Setup { seed: 14, ..draw(25_700) };
     assert_eq!(run(&setup).failure, None, "{setup:?}");
 }
+
+#[test]
+fn a_second_host_waits_for_an_append_that_the_sole_client_makes_without_a_lock() {
+    cov_mark::check!(newcomer_waits_for_an_unlocked_turn);
+    check([15_033_309]);
+}
+
+#[test]
+fn hosts_that_append_to_a_sharded_file_get_on_although_bricks_keep_recalling_everything() {
+    cov_mark::check!(term_ends_while_a_turn_waits);
+    check([15_020_669]);
+}
+
+#[test]
+fn an_unlink_that_has_removed_only_a_link_file_is_not_reported_as_done() {
+    cov_mark::check!(file_of_a_removed_link_file_may_be_away);
+    check([15_027_460]);
+}

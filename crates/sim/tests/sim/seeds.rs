@@ -192,7 +192,7 @@ fn a_mount_of_a_folder_finds_the_directories_above_a_file() {
 fn copies_that_are_all_accused_keep_their_names_and_lines() {
     cov_mark::check!(quorum_of_accused_copies_has_the_name);
     cov_mark::check!(heal_accuses_a_short_copy);
-    check_found_with(Scenario::Replicate3, &[275, 342, 354, 421], "kill,partition,disk,spikes", caches);
+    check_found_with(Scenario::Replicate3, &[275, 342, 354, 421, 5064, 7919], "kill,partition,disk,spikes", caches);
 }
 
 /// Checks that the seed passes without the planted bug, and with it fails the check named by `promise`.
@@ -303,5 +303,5 @@ fn a_removed_directory_stays_away_although_its_tombstone_is_forgotten() {
 #[test]
 fn a_heal_does_not_take_a_files_old_name_before_it_has_the_new_one() {
     cov_mark::check!(former_name_stays_while_the_new_one_is_disputed);
-    check_found(Scenario::Replicate3, &[3_107_845], "kill,partition,disk,spikes");
+    check_found_with(Scenario::Replicate3, &[5236], "kill,partition,disk,spikes", caches);
 }
