@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use mortar_fakes::rng::Rng;
 use mortar_replicate::{Options, Replicate, Witness};
 use mortar_set::SetLayer as _;
-use mortar_types::{Context, Errno, Fops, Outcome, Reply, Request};
+use mortar_types::{Context, Errno, Fops, Outcome, Reply, Request, SubvolId};
 
 use crate::brick::Brick;
 use crate::link::{Link, LinkHandle, LinkOptions};
@@ -43,7 +43,9 @@ impl Lead {
             let links: Vec<_> =
                 all.iter().map(|brick| Link::new(LEADING, brick, &net, rng.fork(), &trace, options)).collect();
             let options = Options { contended_for_max: CONTENDED_FOR, ..replicas.options(&mut rng) };
-            let witness = mortar_volume::graph::lead::lead_witness(&options, witness.clone());
+            let pool =
+                witness.clone().map(|pool| Arc::new(WhileAlive(pool, Arc::clone(&links[0]))) as Arc<dyn Witness>);
+            let witness = mortar_volume::graph::lead::lead_witness(&options, pool);
             let set = Replicate::new(options, handles(&links));
             if let Some(witness) = witness.filter(|_| clients.plant != Some(crate::plant::Plant::LoneLead)) {
                 set.set_witness(witness);
@@ -70,6 +72,17 @@ impl Lead {
     /// Ends the lead's connections, because the brick's process ends.
     pub fn end(&self) {
         self.links.iter().for_each(Link::end);
+    }
+}
+
+/// The pool, for a lead with this link to its own brick. A simulated lead's tasks outlive its process, and must fence no
+/// brick then.
+struct WhileAlive(Arc<dyn Witness>, Arc<Link>);
+
+#[async_trait]
+impl Witness for WhileAlive {
+    async fn fence(&self, child: SubvolId) -> Result<(), Errno> {
+        if self.1.has_ended() { Err(Errno::ENOTCONN) } else { self.0.fence(child).await }
     }
 }
 

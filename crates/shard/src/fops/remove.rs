@@ -45,7 +45,8 @@ pub(super) async fn remove(layer: &Arc<Layer>, ctx: &Context, mut request: Reque
         && reply.stat.is_regular()
     {
         // The rename is done, so a failure only leaves the caller without attributes.
-        reply.stat = resized(layer, ctx, reply.stat, Fd::ANONYMOUS).await.unwrap_or_else(|_| Iatt::default());
+        let bare = Iatt { gfid: reply.stat.gfid, ..Iatt::default() };
+        reply.stat = resized(layer, ctx, reply.stat, Fd::ANONYMOUS).await.unwrap_or(bare);
     }
     Ok(reply)
 }
