@@ -20,11 +20,11 @@ use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::state::memory::{Dir, Entry, Memories};
 use crate::state::subvols::{Subvol, Subvols};
-use crate::steps::ask::{ask, gfid_of, look_at, nameless};
+use crate::steps::ask::{ask, gfid_of, look_at, nameless, surely_leads_to};
 use crate::steps::links;
 use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::{internal, outdated};
-use crate::steps::replaced::Mark;
+use crate::steps::replaced::{Mark, is_unfinished, marked};
 use crate::steps::sync::{sync_directory, sync_replacement};
 
 /// Both names of a rename, resolved.
@@ -456,6 +456,15 @@ async fn look_at_sides(
         (Some((gfid, _)), Some(reply)) if is_data(&reply, *gfid) => Some((reply, target_at)),
         _ => return Ok(None),
     };
+    // The name may go back to the file that the target was to replace, and that file would then hide this one.
+    if let Some((reply, _)) = &target
+        && is_unfinished(reply)
+        && marked(reply.xdata.as_ref(), (pair.new.0, &pair.new.1)).is_some()
+        && !surely_leads_to(root, new_hashed, &pair.new, reply.stat.gfid).await?
+    {
+        cov_mark::hit!(rename_waits_for_the_end_of_an_earlier_one);
+        return Err(Errno::ENOTCONN.into());
+    }
     Ok(Some(RenameFiles { source: old, source_cached: Arc::clone(&source.1), target }))
 }
 

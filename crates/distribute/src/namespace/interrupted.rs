@@ -11,7 +11,7 @@ use mortar_types::{Context, Errno, Gfid, Outcome, SubvolId};
 use crate::namespace::lookup::Lookups;
 use crate::state::memory::{Dir, Entry, Name};
 use crate::state::subvols::{Replies, Subvol};
-use crate::steps::ask::{ask, gfid_of, look_at, nameless};
+use crate::steps::ask::{ask, gfid_of, look_at, nameless, surely_leads_to};
 use crate::steps::links;
 use crate::steps::lock::LockRequest;
 use crate::steps::own_requests::{internal, internal_xdata};
@@ -89,7 +89,7 @@ impl Lookups {
             Err(failure) => return Err(failure.clone()),
         };
         if has_new_name && gfid_of(root, at, old).await? == Some(gfid) {
-            if may_be_undone(Some(&renamed)) || gfid_of(root, new_home, new).await? != Some(gfid) {
+            if may_be_undone(Some(&renamed)) || !surely_leads_to(root, new_home, new, gfid).await? {
                 return Err(Errno::EAGAIN.into());
             }
             cov_mark::hit!(lookup_removes_the_old_name);

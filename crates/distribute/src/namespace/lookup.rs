@@ -17,7 +17,7 @@ use crate::namespace::{interrupted, rivals};
 use crate::state::members::Members;
 use crate::state::memory::{Dir, Entry, Hint, Location, Memories, Name};
 use crate::state::subvols::{Replies, Subvol, Subvols, failures, worst};
-use crate::steps::ask::{ask, look_everywhere, nameless};
+use crate::steps::ask::{ask, lacks_quorum, look_everywhere, nameless};
 use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::{internal, strip_own_keys};
 use crate::steps::{former_names, links, replaced};
@@ -381,9 +381,21 @@ impl Lookups {
         };
         let (begun, generation) = (Instant::now(), self.members.generation());
         let replies = look_everywhere(ctx, &set, request, None).await;
-        match everywhere(&answers(&set, &replies), None).found {
+        let answers = answers(&set, &replies);
+        match everywhere(&answers, None).found {
             NameKind::Directory => self.found_directory(ctx, (set, None), generation, begun, place, replies).await,
-            NameKind::File { at } => take(replies, at).map(|reply| self.memories.found_file(reply, set.get(at))),
+            NameKind::File { at } => {
+                // A brick that has missed the file's move still shows it, but no quorum does.
+                let is_sure = |id: &SubvolId| {
+                    matches!(answers[*id], SubvolAnswer::File { is_leaving: false, .. })
+                        && matches!(&replies[*id], Some(Ok(reply)) if !lacks_quorum(reply))
+                };
+                let sure = answers.iter().map(|(id, _)| id).find(is_sure).unwrap_or(at);
+                if sure != at {
+                    cov_mark::hit!(copy_that_has_missed_a_move_is_passed_over);
+                }
+                take(replies, sure).map(|reply| self.memories.found_file(reply, set.get(sure)))
+            }
             NameKind::Nothing => {
                 self.memories.inodes.remove(&gfid);
                 Err(failure_of(replies, Errno::ENOENT))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_types::fop::{DirentPlus, Lookup, LookupReply, Opendir, Readdirp, Releasedir};
-use mortar_types::{Context, Dict, Errno, Gfid, Outcome, SubvolId, Value, keys};
+use mortar_types::{Context, Dict, Errno, Gfid, Outcome, Remarks, SubvolId, Value, keys};
 
 use crate::state::subvols::{Replies, Subvol, Subvols};
 use crate::steps::replaced;
@@ -43,6 +43,19 @@ pub(crate) async fn gfid_of(root: &Context, at: &Arc<Subvol>, (parent, name): &(
         Err(failure) if failure.errno == Errno::ENOENT => Ok(None),
         found => Ok(Some(found?.stat.gfid)),
     }
+}
+
+/// Whether a name leads to `gfid` on so many copies of a subvolume that no heal will take it back.
+pub(crate) async fn surely_leads_to(root: &Context, at: &Subvol, name: &(Gfid, Bytes), gfid: Gfid) -> Outcome<bool> {
+    match at.fop(root, Lookup { parent: name.0, name: name.1.clone(), ..nameless(Gfid::NULL) }).await {
+        Err(failure) if failure.errno == Errno::ENOENT => Ok(false),
+        found => found.map(|found| found.stat.gfid == gfid && !lacks_quorum(&found)),
+    }
+}
+
+/// See [`Remarks::lacks_quorum`].
+pub(crate) fn lacks_quorum(reply: &LookupReply) -> bool {
+    Remarks::of(reply.xdata.as_ref()).lacks_quorum
 }
 
 /// A lookup at every subvolume of which `known` has no reply yet.

@@ -8,10 +8,11 @@
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
 use mortar_types::fop::{LookupReply, Removexattr, Setxattr};
-use mortar_types::{Context, Dict, Errno, Gfid, Outcome, Remarks, SubvolId, Value};
+use mortar_types::{Context, Dict, Errno, Gfid, Outcome, SubvolId, Value};
 
 use crate::state::memory::Name;
 use crate::state::subvols::{Replies, Subvol};
+use crate::steps::ask::lacks_quorum;
 use crate::steps::own_requests::internal_xdata;
 
 /// Holds the fields of a [`Mark`] in their order, with a slash before the last one.
@@ -80,6 +81,10 @@ pub(crate) fn left_at(replies: &Replies<LookupReply>, place: (Gfid, &Bytes)) -> 
 
 /// Whether a rename has given the file its new name on so few copies that a heal may take it back.
 pub(crate) fn may_be_undone(renamed: Option<&Outcome<LookupReply>>) -> bool {
-    let Some(Ok(LookupReply { xdata, .. })) = renamed else { return false };
-    Remarks::of(xdata.as_ref()).lacks_quorum && Mark::of(xdata.as_ref()).is_some_and(|mark| mark.old.is_some())
+    matches!(renamed, Some(Ok(reply)) if lacks_quorum(reply) && is_unfinished(reply))
+}
+
+/// Whether the file has the mark of a rename that has not removed the old name yet.
+pub(crate) fn is_unfinished(reply: &LookupReply) -> bool {
+    Mark::of(reply.xdata.as_ref()).is_some_and(|mark| mark.old.is_some())
 }
