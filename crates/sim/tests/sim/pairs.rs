@@ -386,3 +386,27 @@ fn an_unlink_that_has_removed_only_a_link_file_is_not_reported_as_done() {
     cov_mark::check!(file_of_a_removed_link_file_may_be_away);
     check([15_027_460]);
 }
+
+#[test]
+fn a_copy_that_cannot_be_listed_does_not_count_as_empty() {
+    cov_mark::check!(unread_copy_is_left_out_of_rmdir);
+    check([16_008_874]);
+}
+
+#[test]
+fn a_write_follows_a_file_whose_move_one_brick_has_missed() {
+    cov_mark::check!(copy_that_has_missed_a_move_is_passed_over);
+    check([16_026_755]);
+}
+
+#[test]
+fn a_rename_does_not_build_on_one_that_a_heal_may_take_back() {
+    cov_mark::check!(rename_waits_for_the_end_of_an_earlier_one);
+    check([16_022_370]);
+}
+
+#[test]
+fn a_directory_is_not_moved_into_itself_on_a_copy_that_is_being_healed() {
+    cov_mark::check!(move_into_itself_is_taken_back);
+    check([16_030_116]);
+}

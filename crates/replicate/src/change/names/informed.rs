@@ -109,7 +109,12 @@ impl Informed {
         let (is_whole, has_quorum) = (targets.len() == self.children.len(), self.children.quorum.is_configured());
         for victim in plan.victims.iter().filter(|_| is_whole || has_quorum) {
             let informed = self.copies.changelogs.informed_of(*victim).await;
-            let (mut able, empty) = (informed.and(targets), self.without_names(*victim, targets).await);
+            let (empty, unread) = self.without_names(*victim, targets).await;
+            if !unread.is_empty() {
+                cov_mark::hit!(unread_copy_is_left_out_of_rmdir);
+            }
+            targets = targets.minus(unread);
+            let mut able = informed.and(targets);
             if !empty.is_empty() && !able.minus(empty).is_empty() {
                 cov_mark::hit!(directory_is_empty_on_some_copies_only);
                 return Err(Errno::ENOTEMPTY);
@@ -137,14 +142,16 @@ impl Informed {
         Ok(targets)
     }
 
-    /// Those of `copies` on which a directory is not seen to have names.
-    async fn without_names(&self, gfid: Gfid, copies: ChildSet) -> ChildSet {
+    /// Those of `copies` on which a directory is empty or missing, and those that cannot tell.
+    async fn without_names(&self, gfid: Gfid, copies: ChildSet) -> (ChildSet, ChildSet) {
         let list = Readdir { gfid, fd: Fd::ANONYMOUS, offset: 0, size: 4096, xdata: None };
         let replies = self.children.broadcast(&Context::internal(Context::default().pid), copies, &list.into()).await;
-        copies.filter(|id| match &replies[id] {
+        let unread = replies.select(|_, reply| matches!(reply, Some(Err(failure)) if !is_gone(failure.errno)));
+        let empty = copies.minus(unread).filter(|id| match &replies[id] {
             Some(Ok(Reply::ReaddirReply(page))) => page.entries.iter().all(|it| matches!(&it.name[..], b"." | b"..")),
             _ => true,
-        })
+        });
+        (empty, unread)
     }
 
     /// Those of `targets` on which the names of the change lead to the same inodes, with the same link counts, as on an

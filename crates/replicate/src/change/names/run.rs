@@ -55,6 +55,7 @@ impl NameChanges {
         let sessions = self.children.disk_sessions();
         let mut replies = self.children.broadcast(ctx, targets.minus(spared), &request).await;
         self.undo.overrule_old_layouts(ctx, &request, &mut replies).await;
+        self.undo.take_back_if_loop(ctx, &request, &mut replies).await;
         spared.iter().for_each(|id| replies[id] = Some(Err(Errno::ENOENT.into())));
         if let Some(bundle) = &mut bundle {
             bundle.note(&mut replies);

@@ -13,7 +13,7 @@ use mortar_logic::replicate::informed::PresenceReport;
 use mortar_set::all_children::Replies;
 use mortar_set::children::Children;
 use mortar_set::locks::is_gone;
-use mortar_types::fop::{Fsyncdir, Link, Lookup, Rmdir, Unlink};
+use mortar_types::fop::{Fsyncdir, Link, Lookup, Rename, Rmdir, Unlink};
 use mortar_types::{ChildSet, Context, Dict, Errno, Fd, Gfid, Outcome, Reply, Request, Value, keys};
 
 use super::opened::was_there;
@@ -141,6 +141,26 @@ impl Undo {
             replies[id] = replies[first].clone();
         }
         counts
+    }
+
+    /// Undoes the move of a directory that fails for want of a quorum, if a copy has refused it as a move into itself. A
+    /// copy on which a heal has parked a directory in between sees no loop, and no heal could merge it with the others.
+    pub(crate) async fn take_back_if_loop(&self, ctx: &Context, request: &Request, replies: &mut Replies) {
+        let Request::Rename(rename) = request else { return };
+        let made = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
+        let refusing = replies.select(|_, reply| matches!(reply, Some(Err(failure)) if failure.errno == Errno::EINVAL));
+        if made.is_empty() || refusing.is_empty() || self.children.is_quorum(made) {
+            return;
+        }
+        cov_mark::hit!(move_into_itself_is_taken_back);
+        let Rename { old_parent: new_parent, old_name: new_name, new_parent: old_parent, new_name: old_name, .. } =
+            rename.clone();
+        let back = Rename { old_parent, new_parent, old_name, new_name, xdata: None };
+        let taken = Box::pin(self.take_back(ctx, new_parent, made, &back.into())).await;
+        for id in taken.select(|_, reply| matches!(reply, Some(Ok(_)))).iter() {
+            // Not a refusal: the dirty marks must stay, since the move may have replaced an empty directory there.
+            replies[id] = Some(Err(Errno::ENOTCONN.into()));
+        }
     }
 
     /// Removes a name and syncs its directory. Without the sync, a power cut could keep the name and lose its removal, although the
