@@ -124,7 +124,7 @@ impl Session<'_> {
             match reply {
                 Some(Ok(())) => granted.insert(child),
                 Some(Err(failure)) if failure.errno != Errno::EAGAIN => {
-                    refusal = Some(lock.error(child, failure.errno))
+                    refusal = Some(lock.error(child, failure.errno));
                 }
                 _ => {}
             }
