@@ -226,7 +226,7 @@ pub const TOMBSTONE: &str = "mortar.tombstone";
 /// In the failure of such a LOOKUP: a client that cannot ask for [`TOMBSTONE`] has removed the inode here. Other copies may
 /// have gone on using it.
 pub const UNASKED_TOMBSTONE: &str = "mortar.unasked-tombstone";
-/// On UNLINK: EBUSY unless the name leads to this gfid. A brick that does not know the key removes the name.
+/// On UNLINK and RENAME: EBUSY unless the name that is to go leads to this gfid. A brick that does not know the key goes on.
 pub const ONLY_INODE: &str = "mortar.only-inode";
 
 /// In SETVOLUME: the client answers an empty recall even without promises, and work that has lost its locks with a
@@ -386,6 +386,7 @@ const KNOWN: &[&str] = &[
     ANSWERED,
     WRITTEN_AT,
     KEEP_LAST_NAME,
+    ONLY_INODE,
     XATTR_GFID,
     XATTR_VOLUME_ID,
     XATTR_MDATA,

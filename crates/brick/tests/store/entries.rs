@@ -4,12 +4,12 @@ use std::os::unix::fs::MetadataExt;
 
 use mortar_brick::store::{ModeRule, OpenError, Store, StoreOptions};
 use mortar_types::fop::{
-    Create, Fsyncdir, Link, Lookup, Mkdir, Mknod, Open, Opendir, Readdir, Readdirp, Readlink, Rmdir, Setattr, Statfs,
-    Unlink, Write, setattr_valid,
+    Create, Fsyncdir, Link, Lookup, Mkdir, Mknod, Open, Opendir, Readdir, Readdirp, Readlink, Rename, Rmdir, Setattr,
+    Statfs, Unlink, Write, setattr_valid,
 };
 use mortar_types::keys::{
-    CONTENT, GET_LINK_COUNT, INTERNAL_FOP, KEEP_LAST_NAME, LIST_XATTR, PREOP_CHECK_FAILED, PREOP_PARENT_KEY,
-    XATTR_DHT_LINKTO,
+    CONTENT, GET_LINK_COUNT, INTERNAL_FOP, KEEP_LAST_NAME, LIST_XATTR, ONLY_INODE, PREOP_CHECK_FAILED,
+    PREOP_PARENT_KEY, XATTR_DHT_LINKTO,
 };
 use mortar_types::{Along, Context, Dict, Errno, Fd, Gfid, Iatt, Pid, Value};
 
@@ -316,6 +316,20 @@ fn a_last_name_stays_when_asked_to() {
     };
     assert_eq!((remove("a"), remove("b")), (Ok(()), Err(Errno::EBUSY)));
     assert_eq!(brick.stat(gfid).map(|stat| stat.nlink), Ok(1));
+}
+
+#[test]
+fn a_name_stays_if_another_inode_is_meant() {
+    let Some(brick) = Brick::new() else { return };
+    let (parent, gfid) = (Gfid::ROOT, brick.create(Gfid::ROOT, "a", b"x").expect("it is new"));
+    let only = |gfid| Some(Dict::new().with(ONLY_INODE, Value::Gfid(gfid)));
+    let rename = |xdata| {
+        let (old_name, new_name) = (bytes("a"), bytes("b"));
+        brick.call(Rename { old_parent: parent, new_parent: parent, old_name, new_name, xdata }).map(drop)
+    };
+    let remove = |xdata| brick.call(Unlink { parent, name: bytes("b"), flags: 0, xdata }).map(drop);
+    assert_eq!((rename(only(Gfid::random())), rename(only(gfid))), (Err(Errno::EBUSY), Ok(())));
+    assert_eq!((remove(only(Gfid::random())), remove(only(gfid))), (Err(Errno::EBUSY), Ok(())));
 }
 
 #[test]

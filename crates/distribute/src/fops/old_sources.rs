@@ -136,7 +136,7 @@ impl OldSources {
             // A rebalance may have found the source first, and have moved it again or taken its marks.
             if self.taken.lock().removed.contains(&gfid) {
                 cov_mark::hit!(source_of_a_removed_file_is_removed_later);
-                links::unlink_part(&root, set.get(at), *parent, name).await?;
+                links::unlink_part(&root, set.get(at), (*parent, name), gfid).await?;
                 continue;
             }
             // A link file must go too: after a shrink to one subvolume, it would be shown as the file.
@@ -150,7 +150,7 @@ impl OldSources {
                 _ => {}
             }
             cov_mark::hit!(old_source_is_removed_later);
-            links::unlink_part(&root, set.get(at), *parent, name).await?;
+            links::unlink_part(&root, set.get(at), (*parent, name), gfid).await?;
         }
         Ok(())
     }

@@ -233,7 +233,7 @@ pub(crate) async fn remove_copies(
     for (at, reply) in replies.iter() {
         let removed = match reply {
             Some(Ok(reply)) if reply.stat.gfid == was.gfid => {
-                links::unlink_part(root, dir.set.get(at), name.0, &name.1).await.map(drop)
+                links::unlink_part(root, dir.set.get(at), (name.0, &name.1), was.gfid).await.map(drop)
             }
             Some(Err(failure)) => Err(failure.clone()),
             None => Err(Errno::ENOTCONN.into()),

@@ -251,10 +251,13 @@ impl Renames {
                 }
                 Err(failure) if fatal => {
                     undo(&root, pair, sides.source.stat.gfid, &done, &failure).await;
-                    // A file that the lookup did not see has the new name. Either it is new, or it has no link file
+                    // A file that the lookup did not see has one of the names. Either it is new, or it has no link file
                     // because an unlink is running or was interrupted.
-                    let unseen = matches!(failure.errno, Errno::EEXIST | Errno::EBUSY);
-                    return if unseen { Ok(None) } else { Err(failure) };
+                    if matches!(failure.errno, Errno::EEXIST | Errno::EBUSY) {
+                        cov_mark::hit!(rename_meets_another_file);
+                        return Ok(None);
+                    }
+                    return Err(failure);
                 }
                 Err(failure) => {
                     tracing::debug!(?step, errno = %failure.errno, "a step of a rename is left to a later lookup");
@@ -307,13 +310,14 @@ impl Run<'_> {
             RenameStep::Unlink { name: which, at } => {
                 let (parent, name) = name(which);
                 if self.removes_old_data(step) {
-                    sync_replacement(root, set.get(self.places.target_hashed), sides.source.stat.gfid).await?;
-                    self.unlinked = Some(links::unlink_part(root, set.get(at), *parent, name).await?);
-                } else if self.replaced_by(step).is_some() {
+                    let gfid = sides.source.stat.gfid;
+                    sync_replacement(root, set.get(self.places.target_hashed), gfid).await?;
+                    self.unlinked = Some(links::unlink_part(root, set.get(at), (*parent, name), gfid).await?);
+                } else if let Some((replaced, _)) = self.replaced_by(step) {
                     if self.linked.is_none() {
                         self.sync_new_name().await?;
                     }
-                    links::unlink_part(root, set.get(at), *parent, name).await?;
+                    links::unlink_part(root, set.get(at), (*parent, name), replaced.stat.gfid).await?;
                 } else {
                     links::unlink_link(root, set.get(at), *parent, name, false).await?;
                 }
@@ -367,11 +371,11 @@ impl Run<'_> {
         let Self { root, pair, sides, .. } = *self;
         let Some((target, _)) = &sides.target else { return Ok(false) };
         let found = gfid_of(root, at, &pair.new).await?;
-        if found.is_none_or(|gfid| gfid == target.stat.gfid || gfid == sides.source.stat.gfid) {
+        let Some(hidden) = found.filter(|gfid| ![target.stat.gfid, sides.source.stat.gfid].contains(gfid)) else {
             return Ok(false);
-        }
+        };
         cov_mark::hit!(rename_replaces_a_hidden_file);
-        links::unlink_part(root, at, pair.new.0, &pair.new.1).await.map(|_| true)
+        links::unlink_part(root, at, (pair.new.0, &pair.new.1), hidden).await.map(|_| true)
     }
 
     /// Marks the renamed file and the replaced one, or their link files.
@@ -495,7 +499,12 @@ async fn same_file(root: &Context, pair: &RenameNames, sides: &RenameFiles) -> O
 
 /// RENAME on one subvolume. On a subvolume without the data it renames the old name's link file, which replaces the new
 /// name atomically. After a change of the layout that link file may be missing, and is made first.
+///
+/// # Errors
+/// EBUSY: another client has removed the old name since it was looked up, and given it to another file.
 async fn rename_at(ctx: &Context, at: &Arc<Subvol>, request: &Rename, sides: &RenameFiles) -> Outcome<RenameReply> {
+    let mut request = request.clone();
+    request.xdata.get_or_insert_default().set(keys::ONLY_INODE, Value::Gfid(sides.source.stat.gfid));
     let renamed = at.fop(ctx, request.clone()).await;
     let is_pointer = !Arc::ptr_eq(at, &sides.source_cached);
     if !is_pointer || renamed.as_ref().err().is_none_or(|failure| failure.errno != Errno::ENOENT) {
@@ -504,7 +513,7 @@ async fn rename_at(ctx: &Context, at: &Arc<Subvol>, request: &Rename, sides: &Re
     cov_mark::hit!(rename_makes_its_missing_link_file);
     let old = (request.old_parent, &request.old_name);
     links::make_link(&internal(ctx), at, old, &sides.source.stat, &sides.source_cached).await?;
-    at.fop(ctx, request.clone()).await
+    at.fop(ctx, request).await
 }
 
 /// Undoes the steps in `done` after a later step of the rename has failed.
@@ -519,7 +528,7 @@ async fn undo(root: &Context, pair: &RenameNames, source: Gfid, done: &[RenameSt
             RenameStep::HardLink { at } => {
                 // The replaced file may be gone, or another client may have finished the rename.
                 if !links::may_be_made(failure) && gfid_of(root, set.get(at), &pair.old).await == Ok(Some(source)) {
-                    drop(links::unlink_part(root, set.get(at), pair.new.0, &pair.new.1).await);
+                    drop(links::unlink_part(root, set.get(at), (pair.new.0, &pair.new.1), source).await);
                 }
             }
             // Only a link file was removed, and a lookup makes it again.

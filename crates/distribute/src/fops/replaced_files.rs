@@ -94,6 +94,6 @@ impl Replacements {
             return Ok(());
         }
         cov_mark::hit!(replaced_file_loses_its_name_later);
-        links::unlink_part(root, at, *parent, name).await.map(drop)
+        links::unlink_part(root, at, (*parent, name), *gfid).await.map(drop)
     }
 }

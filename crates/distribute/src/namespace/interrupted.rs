@@ -37,7 +37,7 @@ pub(super) async fn remove_replaced(
         at.fop(root, rename).await?;
     }
     if replaced_at != home {
-        links::unlink_part(root, dir.set.get(replaced_at), parent, name).await?;
+        links::unlink_part(root, dir.set.get(replaced_at), (parent, name), replaced.gfid).await?;
     }
     Ok(())
 }
@@ -94,7 +94,7 @@ impl Lookups {
             }
             cov_mark::hit!(lookup_removes_the_old_name);
             sync_replacement(root, new_home, gfid).await?;
-            links::unlink_part(root, at, old.0, &old.1).await?;
+            links::unlink_part(root, at, (old.0, &old.1), gfid).await?;
         }
         Mark::clear(root, at, gfid).await;
         Ok(())

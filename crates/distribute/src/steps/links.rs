@@ -122,8 +122,24 @@ pub(crate) const fn may_be_made(failure: &Failure) -> bool {
 }
 
 /// Removes a name of a real file, as an internal step of a rename or an unlink.
-pub(crate) async fn unlink_part(root: &Context, at: &Arc<Subvol>, parent: Gfid, name: &Bytes) -> Outcome<ChangeReply> {
-    let xdata =
-        Dict::new().with(keys::INTERNAL_FOP, Value::str("yes")).with("glusters.marker.dont-account", Value::str("yes"));
-    at.fop(root, Unlink { parent, name: name.clone(), flags: 0, xdata: Some(xdata) }).await
+///
+/// # Errors
+/// ENOENT also if the name leads to another inode than `gfid` by now. Creations and removals take no lock of this layer.
+pub(crate) async fn unlink_part(
+    root: &Context,
+    at: &Arc<Subvol>,
+    (parent, name): (Gfid, &Bytes),
+    gfid: Gfid,
+) -> Outcome<ChangeReply> {
+    let xdata = Dict::new()
+        .with(keys::INTERNAL_FOP, Value::str("yes"))
+        .with("glusters.marker.dont-account", Value::str("yes"))
+        .with(keys::ONLY_INODE, Value::Gfid(gfid));
+    match at.fop(root, Unlink { parent, name: name.clone(), flags: 0, xdata: Some(xdata) }).await {
+        Err(failure) if failure.errno == Errno::EBUSY => {
+            cov_mark::hit!(new_file_keeps_a_name_that_was_to_go);
+            Err(Errno::ENOENT.into())
+        }
+        outcome => outcome,
+    }
 }

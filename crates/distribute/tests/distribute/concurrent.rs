@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
+use mortar_distribute::{Distribute, Options};
 use mortar_types::fop::{Entrylk, EntrylkCmd, EntrylkType, Mknod, Rename};
-use mortar_types::{Context, Dict, Errno, Fops, Gfid, LkOwner, Value, keys};
+use mortar_types::{Context, Dict, Errno, Fops, Gfid, LkOwner, Outcome, Reply, Request, Value, keys};
+use tokio::sync::{mpsc, oneshot};
 
 use crate::bricks::{Volume, many};
 use crate::can_run;
@@ -253,5 +256,66 @@ async fn a_name_is_there_all_the_time_while_its_file_is_replaced() {
         }
         replacing.await.unwrap();
         reader.unlink(dir, &name).await.unwrap();
+    }
+}
+
+/// A subvolume that reports each change of a name, and holds it until the report is dropped.
+struct Stepped {
+    inner: Arc<dyn Fops>,
+    steps: mpsc::UnboundedSender<oneshot::Sender<()>>,
+}
+
+#[async_trait]
+impl Fops for Stepped {
+    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        if request.made_and_removed() != (None, None) {
+            let (report, dropped) = oneshot::channel();
+            drop(self.steps.send(report));
+            drop(dropped.await);
+        }
+        self.inner.call(ctx, request).await
+    }
+
+    fn name(&self) -> &str {
+        self.inner.name()
+    }
+}
+
+/// Removals and creations do not wait for a rename's locks.
+#[tokio::test]
+async fn a_file_that_takes_the_old_name_between_two_steps_of_a_rename_is_not_lost() {
+    if !can_run() {
+        return;
+    }
+    cov_mark::check!(new_file_keeps_a_name_that_was_to_go);
+    let volume = Volume::new(2);
+    let other = volume.client();
+    for (case, step) in (0..8).flat_map(|case| (0..4).map(move |step| (case, step))) {
+        let dir = other.mkdir(ROOT, &format!("{case}-{step}")).await.unwrap();
+        let (old, new) = (format!("old{case}"), format!("new{case}"));
+        other.put(dir, &old).await;
+        other.put(dir, &new).await;
+        let (steps, mut reports) = mpsc::unbounded_channel();
+        let mut renamer = volume.client();
+        let stepped = |inner: &Arc<_>| Arc::new(Stepped { inner: Arc::clone(inner) as _, steps: steps.clone() }) as _;
+        renamer.fops = Distribute::new("v-dht", renamer.connections.iter().map(stepped).collect(), Options::default());
+        let mut renaming = std::pin::pin!(renamer.rename((dir, &old), (dir, &new)));
+        let (mut made, mut seen) = (None, 0);
+        loop {
+            let _held = tokio::select! {
+                _ = &mut renaming => break,
+                report = reports.recv() => report,
+            };
+            if seen == step && other.unlink(dir, &old).await.is_ok() {
+                made = Some(other.put(dir, &old).await);
+            }
+            seen += 1;
+        }
+        let Some(made) = made else { continue };
+        let (fresh, mut names) = (volume.client(), 0);
+        for name in [&old, &new] {
+            names += usize::from(fresh.lookup(dir, name).await.is_ok_and(|found| found.stat.gfid == made));
+        }
+        assert_eq!(names, 1, "{old} before step {step}");
     }
 }

@@ -71,7 +71,16 @@ impl DiskState {
         self.tree.is_file(gfid).then_some(gfid)
     }
 
+    /// See [`keys::ONLY_INODE`].
+    pub(super) fn check_inode(&self, parent: Gfid, name: &Bytes, xdata: Option<&Dict>) -> Result<(), Errno> {
+        match xdata.and_then(|xdata| xdata.get_gfid(keys::ONLY_INODE)) {
+            Some(meant) if self.tree.child(parent, name)? != meant => Err(Errno::EBUSY),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn check_unlink(&self, parent: Gfid, name: &Bytes, xdata: Option<&Dict>) -> Result<(), Errno> {
+        self.check_inode(parent, name, xdata)?;
         let (only_link, only_closed) = (asked(xdata, UNLINK_ONLY_IF_LINKTO), asked(xdata, DONT_UNLINK_FOR_OPEN_FD));
         let only_spare = asked(xdata, keys::KEEP_LAST_NAME);
         if !only_link && !only_closed && !only_spare {

@@ -131,6 +131,7 @@ impl DiskState {
     ) -> Result<Reply, Errno> {
         let preoldparent = self.tree.dir(old.0)?.iatt();
         let prenewparent = self.tree.dir(new.0)?.iatt();
+        self.check_inode(old.0, old.1, xdata)?;
         self.remember();
         let replaced = self.tree.child(new.0, new.1);
         let replaced = replaced.and_then(|gfid| self.tree.get(gfid).cloned());

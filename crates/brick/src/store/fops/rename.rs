@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use mortar_sys::{Loc, Result, at};
 use mortar_types::fop::{Rename, RenameReply};
-use mortar_types::keys::{GET_LINK_COUNT, REQUEST_LINK_COUNT, RESPONSE_LINK_COUNT};
+use mortar_types::keys::{GET_LINK_COUNT, ONLY_INODE, REQUEST_LINK_COUNT, RESPONSE_LINK_COUNT};
 use mortar_types::{Context, Dict, EntryName, Errno, Outcome, Value};
 use rustix::fs::Stat;
 
@@ -54,6 +54,10 @@ impl Renames<'_> {
 
         let stat = old.parent.at(&old.name).stat()?;
         let inode = self.tree.handles().identify(&old.parent, &old.name, &stat, None)?;
+        if request.xdata.as_ref().and_then(|xdata| xdata.get_gfid(ONLY_INODE)).is_some_and(|meant| meant != inode.gfid)
+        {
+            return Err(Errno::EBUSY.into());
+        }
         let mut replaced = self.replaced(&new)?;
         let (old_stat, new_stat) = (old.parent.loc().stat()?, new.parent.loc().stat()?);
         permit_rename(ctx, &old, &new, [&old_stat, &new_stat], &stat, replaced.as_ref())?;
