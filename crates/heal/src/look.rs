@@ -1,5 +1,6 @@
 //! Looking at one inode on every child: attributes, xattrs and changelogs in one call each; and changing the changelogs.
 
+use bytes::Bytes;
 use mortar_logic::heal::metadata::Attributes;
 use mortar_logic::heal::{Correction, Direction, Matrix, Resolve, SLOTS, data, find_direction, undo_among};
 use mortar_logic::replicate::changelog::{Changelog, Counters, Slot, TENTATIVE};
@@ -278,6 +279,28 @@ impl Session<'_> {
         slots: &[Slot],
     ) -> Result<(), Error> {
         let mark = slots.iter().fold(Changelog::CLEAN, |mark, slot| mark.plus(Changelog::in_slot(*slot, count)));
+        self.accuse_with(mark, gfid, witnesses, accused, None).await
+    }
+
+    /// Accuses a child of having missed a change of one name.
+    pub(crate) async fn accuse_of_name(
+        &self,
+        (dir, name): (Gfid, Bytes),
+        witnesses: ChildSet,
+        accused: SubvolId,
+    ) -> Result<(), Error> {
+        let index = self.set.granular.then(|| Dict::new().with(keys::XATTROP_ENTRY_CREATE, Value::Str(name)));
+        self.accuse_with(Changelog::in_slot(Slot::Entry, 1), dir, witnesses, ChildSet::only(accused), index).await
+    }
+
+    async fn accuse_with(
+        &self,
+        mark: Changelog,
+        gfid: Gfid,
+        witnesses: ChildSet,
+        accused: ChildSet,
+        xdata: Option<Dict>,
+    ) -> Result<(), Error> {
         let pending =
             SubvolMap::from_fn(
                 self.set.children.len(),
@@ -286,7 +309,7 @@ impl Session<'_> {
                 },
             );
         let dict = self.set.keys.xattrop(&pending, Changelog::CLEAN);
-        let request = |_| Xattrop { gfid, op: XattropOp::AddArray, dict: Some(dict.clone()), xdata: None };
+        let request = |_| Xattrop { gfid, op: XattropOp::AddArray, dict: Some(dict.clone()), xdata: xdata.clone() };
         let failed = self.failures(witnesses, request).await;
         failed.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))
     }

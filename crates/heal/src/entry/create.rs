@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
+use mortar_logic::heal::name::NameOnChild;
 use mortar_logic::heal::undo::Correction;
 use mortar_logic::replicate::changelog::{Slot, TENTATIVE};
 use mortar_types::fop::{Link, Lookup, Mkdir, Mknod, Readlink, Rename, Symlink, Unlink};
@@ -12,7 +13,8 @@ use mortar_types::{
 use crate::Error;
 use crate::entry::batch::SiblingInodes;
 use crate::entry::delete::{internal, is_parked, parked_name, unpark};
-use crate::entry::names::Inode;
+use crate::entry::names::{Inode, seen};
+use crate::index::has_changed;
 use crate::set::Session;
 
 /// The result of making a name on the sinks.
@@ -101,6 +103,9 @@ impl Maker<'_> {
                     self.session.raise_ctime(sink, &theirs, self.model.stat.ctime).await?;
                     return Ok(Made::Moved);
                 }
+                if beside.is_none() {
+                    self.accuse_of_former_name(sink, &theirs).await?;
+                }
                 self.link(sink, &theirs).await?;
                 // Only an inode's last name is ever parked, so an inode with another name in this batch is not parked.
                 if beside.is_none() {
@@ -158,6 +163,33 @@ impl Maker<'_> {
     /// Whether the one name that a sink has for the file is the former one.
     fn is_renamed(&self, theirs: &Iatt) -> bool {
         self.is_among_equals && [theirs.nlink, self.model.stat.nlink] == [1, 1] && theirs.ctime <= self.model.stat.ctime
+    }
+
+    /// Accuses a sink of a former name of the file that no mark leads to, because its rename was never acknowledged. Once
+    /// the file has two names on the sink, a merge would give both to all copies.
+    async fn accuse_of_former_name(&self, sink: SubvolId, theirs: &Iatt) -> Result<(), Error> {
+        let session = self.session;
+        let is_outvoted = session.is_complete() && self.witnesses.is_majority_of(session.there.len());
+        if !is_outvoted || [theirs.nlink, self.model.stat.nlink] != [1, 1] {
+            return Ok(());
+        }
+        let place = session.place(sink, theirs.gfid).await?;
+        let Some((dir, name)) = place.filter(|(dir, _)| ![self.dir, session.set.parking_gfid()].contains(dir)) else {
+            return Ok(());
+        };
+        let looks = session.look(dir).await;
+        let marks = looks.matrix(Slot::Entry);
+        let right = self.witnesses.filter(|witness| marks.all_accusers(witness) == 0).first();
+        let Some(right) = right.filter(|_| looks.complete().is_ok()) else { return Ok(()) };
+        if marks.all_accusers(sink) != 0 && (!session.set.granular || has_changed(session, right, dir, &name).await?) {
+            return Ok(());
+        }
+        let seen = seen(session, dir, &name).await;
+        if self.witnesses.iter().any(|witness| seen[witness] != NameOnChild::Absent) {
+            return Ok(());
+        }
+        cov_mark::hit!(former_name_is_accused_before_the_new_one_is_linked);
+        session.accuse_of_name((dir, name), self.witnesses, sink).await
     }
 
     /// Withdraws the accusation of being empty if the sink's file is not new and is ahead of a witness; otherwise the two
