@@ -16,12 +16,20 @@ pub struct Remarks {
     /// On LOOKUP and STAT: fewer copies than a quorum have shown the name or inode. It cannot be opened yet, and if its
     /// creation has failed, a heal may remove it.
     pub lacks_quorum: bool,
+    /// On a LOOKUP that has found nothing: the copies have lately lost power, and an absent one may have kept the inode.
+    pub is_unconfirmed: bool,
     /// On FSYNCDIR: names whose removal a power cut may have undone, and which this replica set lacks now.
     pub still_removed: Vec<Bytes>,
 }
 
-static NONE: Remarks =
-    Remarks { is_led: false, lacks_lock: false, lacks_quorum: false, is_outdated: false, still_removed: Vec::new() };
+static NONE: Remarks = Remarks {
+    is_led: false,
+    lacks_lock: false,
+    lacks_quorum: false,
+    is_unconfirmed: false,
+    is_outdated: false,
+    still_removed: Vec::new(),
+};
 
 impl Remarks {
     pub fn of(xdata: Option<&Dict>) -> &Self {

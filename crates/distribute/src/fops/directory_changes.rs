@@ -20,7 +20,7 @@ use crate::namespace::lookup::Lookups;
 use crate::state::members::Members;
 use crate::state::memory::{Dir, Hint, Location, Memories};
 use crate::state::subvols::{Replies, Subvol, Subvols};
-use crate::steps::ask::{look_at, nameless};
+use crate::steps::ask::{is_any_unconfirmed, look_at, nameless};
 use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::{guard, in_doubt, internal, internal_xdata, outdated, require_gfid};
 use crate::steps::sync::sync_everywhere;
@@ -237,8 +237,10 @@ impl DirectoryChanges {
         let lacks = |id| matches!(&replies[id], Some(Err(failure)) if gone(failure.errno));
         let last = match failed {
             Some(failure) => Err(failure),
-            None if may_have_directory(set, lacks, gfid).await => Err(Errno::EAGAIN.into()),
-            None => last.await,
+            None => match check_absence(set, lacks, gfid, Errno::EAGAIN).await {
+                Ok(()) => last.await,
+                Err(failure) => Err(failure),
+            },
         };
         if last.is_err() && replies.iter().any(|(_, reply)| matches!(reply, Some(Ok(_)))) {
             self.restore_later(ctx, request.parent, request.name.clone(), gfid);
@@ -361,9 +363,8 @@ async fn rename_everywhere(
     // A subvolume that lacks the directory gets it from the next lookup, under the new name. A subvolume that has the
     // directory but lacks a parent must get that parent first, or its files would stay under the old name.
     let lacks = |id| matches!(&replies[id], Some(Err(failure)) if gone(failure.errno));
-    let stays_behind = may_have_directory(set, lacks, gfid).await;
-    let failed = failed.or_else(|| stays_behind.then(|| Errno::ESTALE.into()));
-    if let Some(failure) = failed {
+    let stays_behind = check_absence(set, lacks, gfid, Errno::ESTALE).await.err();
+    if let Some(failure) = failed.or(stays_behind) {
         let back = Rename {
             old_parent: request.new_parent,
             old_name: request.new_name.clone(),
@@ -398,12 +399,23 @@ fn merged_rename(first: RenameReply, replies: &Replies<RenameReply>) -> RenameRe
     answer
 }
 
-/// Whether a subvolume that lacks the directory's name (`lack`) has the directory under another name. Also true if such
-/// a subvolume does not answer.
-async fn may_have_directory(set: &Subvols, lack: impl Fn(SubvolId) -> bool, gfid: Gfid) -> bool {
+/// Checks that the subvolumes that `lack` the directory's name lack the directory too.
+///
+/// # Errors
+/// `again`: one has it under another name, or does not answer. [`Failure::lacks_a_copy`]: an absent copy may have it, and
+/// its heal would bring the name back.
+async fn check_absence(set: &Subvols, lack: impl Fn(SubvolId) -> bool, gfid: Gfid, again: Errno) -> Outcome<()> {
     let root = &Context::internal(Context::default().pid);
-    let errnos = set.each(lack, |_, subvol| async move { Some(look_at(root, &subvol, gfid).await.err()?.errno) }).await;
-    errnos.iter().any(|(_, errno)| matches!(errno, Some(None | Some(Errno::ENOTCONN))))
+    let replies = set.each(lack, |_, subvol| async move { look_at(root, &subvol, gfid).await }).await;
+    let may_have = |reply: &Outcome<_>| reply.as_ref().err().is_none_or(|failure| failure.errno == Errno::ENOTCONN);
+    if replies.iter().any(|(_, reply)| reply.as_ref().is_some_and(may_have)) {
+        return Err(again.into());
+    }
+    if is_any_unconfirmed(&replies) {
+        cov_mark::hit!(change_of_a_directory_waits_for_an_absent_copy);
+        return Err(Failure::without_good_copy());
+    }
+    Ok(())
 }
 
 /// Makes the directory with its layout on the other subvolumes, and stores the layout on the hashed one. Returns which

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_types::fop::{DirentPlus, Lookup, LookupReply, Opendir, Readdirp, Releasedir};
-use mortar_types::{Context, Dict, Errno, Gfid, Outcome, Remarks, SubvolId, Value, keys};
+use mortar_types::{Context, Dict, Errno, Failure, Gfid, Outcome, Remarks, SubvolId, Value, keys};
 
 use crate::state::subvols::{Replies, Subvol, Subvols};
 use crate::steps::replaced;
@@ -56,6 +56,12 @@ pub(crate) async fn surely_leads_to(root: &Context, at: &Subvol, name: &(Gfid, B
 /// See [`Remarks::lacks_quorum`].
 pub(crate) fn lacks_quorum(reply: &LookupReply) -> bool {
     Remarks::of(reply.xdata.as_ref()).lacks_quorum
+}
+
+/// Whether a subvolume lacks an inode that an absent copy may yet bring back ([`Remarks::is_unconfirmed`]).
+pub(crate) fn is_any_unconfirmed(replies: &Replies<LookupReply>) -> bool {
+    let is_unconfirmed = |failure: &Failure| Remarks::of(failure.xdata.as_ref()).is_unconfirmed;
+    replies.iter().any(|(_, reply)| matches!(reply, Some(Err(failure)) if is_unconfirmed(failure)))
 }
 
 /// A lookup at every subvolume of which `known` has no reply yet.

@@ -213,7 +213,11 @@ impl Lookups {
                         self.known_names.missed(parent);
                     }
                 }
-                Err(failure_with(survey.replies, errno))
+                let mut failure = failure_with(survey.replies, errno);
+                if is_gone(errno) && survey.up != self.children.everybody() && self.children.lost_power_lately() {
+                    Remarks::of_mut(&mut failure.xdata).is_unconfirmed = true;
+                }
+                Err(failure)
             }
         }
     }

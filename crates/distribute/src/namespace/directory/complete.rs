@@ -14,7 +14,7 @@ use crate::namespace::heal;
 use crate::namespace::heal::{layout_locks, view_commit};
 use crate::namespace::view::{View, directory_in};
 use crate::state::subvols::{Replies, Subvols};
-use crate::steps::ask::{first_page, gfid_of, look_everywhere, nameless};
+use crate::steps::ask::{first_page, gfid_of, is_any_unconfirmed, look_everywhere, nameless};
 use crate::steps::lock::LockRequest;
 use crate::steps::own_requests::{internal, internal_xdata, new_directory_xdata};
 
@@ -27,7 +27,8 @@ impl Directories {
     ///
     /// # Errors
     /// [`Failure::is_outdated`]: the missing parts of the layout may be on new subvolumes that this client does not know yet.
-    /// ENOTCONN: a subvolume has gone away during the heal of the layout.
+    /// ENOTCONN: a subvolume has gone away during the heal of the layout. [`Failure::lacks_a_copy`]: see
+    /// [`Self::heal_layout`].
     pub(crate) async fn heal(
         &self,
         ctx: &Context,
@@ -74,6 +75,7 @@ impl Directories {
                     cov_mark::hit!(outage_interrupts_the_heal_of_a_layout);
                     return Err(failure);
                 }
+                Err(failure) if failure.lacks_a_copy() => return Err(failure),
                 Err(failure) => tracing::debug!(%gfid, errno = %failure.errno, "a layout was not healed"),
             }
         }
@@ -270,14 +272,23 @@ impl Directories {
 
     /// Writes a layout where there is none or a torn one, with the layout locked on every subvolume. `None`: the
     /// directory is gone.
+    ///
+    /// # Errors
+    /// [`Failure::lacks_a_copy`]: after a power cut a replica set lacks the directory, but an absent copy may have it. If
+    /// others took its hashes, a file there would come back after its name has been used and removed again.
     async fn heal_layout(&self, root: &Context, set: &Arc<Subvols>, gfid: Gfid) -> Outcome<Option<View>> {
         let held = self.locker.lock(layout_locks(set, gfid)).await?;
         let root = &held.context(root);
         let replies = look_everywhere(root, set, &nameless(gfid), None).await;
+        let is_unconfirmed = is_any_unconfirmed(&replies);
         let Some(mut view) = View::new(replies, None) else { return Ok(None) };
         let found = view.layout.anomalies();
         if !found.is_certain() {
             return Ok(Some(view));
+        }
+        if is_unconfirmed && found.is_torn() {
+            cov_mark::hit!(hashes_wait_for_an_absent_copy);
+            return Err(Failure::without_good_copy());
         }
         heal::dress_new_roots(root, set, &view).await?;
         let parts: SubvolMap<Option<Part>> = if was_only_on_first(root, set, &view).await? {
