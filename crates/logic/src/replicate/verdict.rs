@@ -134,6 +134,18 @@ pub fn judge(outcomes: &SubvolMap<Outcome>, terms: &Terms) -> Verdict {
     verdict(Answer::From(from), if missed.is_empty() { Mark::Clean } else { Mark::Accuse(missed) })
 }
 
+/// Whether a change of names has missed its quorum only because copies refused it that a heal will bring up to date: they
+/// are not `informed` of all names, or lack an inode. It succeeds if it is repeated after that heal.
+pub fn awaits_heal(outcomes: &SubvolMap<Outcome>, verdict: &Verdict, informed: ChildSet) -> bool {
+    let is_curable = |(id, outcome): (SubvolId, &Outcome)| match *outcome {
+        Outcome::Failed(errno) => errno == Errno::ESTALE || is_refusal(errno) && !informed[id],
+        Outcome::Done | Outcome::NotTried => true,
+    };
+    verdict.answer == Answer::Error(Errno::EIO)
+        && !verdict.done.and(informed).is_empty()
+        && outcomes.iter().all(is_curable)
+}
+
 /// The errno of a change that no copy has made. The good copies decide, because a stale one may lack the inode and would
 /// turn their EEXIST into ENOENT. ENODATA, for a name, only says that a heal has not given the directory its layout yet.
 fn errno_of_failure(outcomes: &SubvolMap<Outcome>, terms: &Terms) -> Errno {
@@ -241,6 +253,20 @@ mod tests {
     #[test]
     fn all_did_it() {
         assert_eq!(run(&[Done, Done], Quorum::None, Some(&[1, 1])), (FIRST, Mark::Clean));
+    }
+
+    #[test]
+    fn a_change_awaits_only_the_heal_of_stale_copies() {
+        let awaits = |outcomes: [Outcome; 3], informed: &[u8]| {
+            let (outcomes, informed) = (outcomes.to_vec().into(), set(informed));
+            let terms = Terms { slot: Slot::Entry, quorum: Quorum::Auto, good: Some(informed), refused: None };
+            awaits_heal(&outcomes, &judge(&outcomes, &terms), informed)
+        };
+        let (lacks_file, has_name) = (Failed(Errno::ESTALE), Failed(Errno::EEXIST));
+        assert!(awaits([lacks_file, has_name, Done], &[1, 0, 1]));
+        assert!(!awaits([lacks_file, has_name, Done], &[1, 1, 1]), "an informed copy has refused");
+        assert!(!awaits([lacks_file, Failed(Errno::EIO), Done], &[1, 0, 1]), "a disk has failed");
+        assert!(!awaits([lacks_file, Done, Done], &[1, 1, 1]), "a quorum has made the change");
     }
 
     #[test]

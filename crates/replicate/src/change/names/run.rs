@@ -6,7 +6,7 @@ use mortar_logic::replicate::refusal::{self, InformedRefusal};
 use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Answer, Mark, NewInode, Terms, Verdict};
 use mortar_set::all_children::{Replies, answer, outcomes};
-use mortar_types::{ChildSet, Context, Errno, Fd, FileType, Gfid, Outcome, Reply, Request, SubvolMap};
+use mortar_types::{ChildSet, Context, Errno, Failure, Fd, FileType, Gfid, Outcome, Reply, Request, SubvolMap};
 use mortar_wire::fop::{send_first_contents, tell_first_contents};
 use tokio::time::Instant;
 
@@ -127,6 +127,10 @@ impl NameChanges {
         self.note_names(&request, &verdict, &replies, was_there || !are_good);
         self.note_removed_name(&request, begun, &verdict, &replies);
         let right = self.rights.accuse_wrong(parent, &verdict, &replies).await?;
+        if verdict::awaits_heal(&outcomes(&replies), &verdict, informed) {
+            cov_mark::hit!(change_that_stale_copies_refuse_waits_for_their_heal);
+            return Err(Failure::without_good_copy());
+        }
         let mut reply = answer(replies, right.unwrap_or(verdict.answer))?;
         if verdict.done != self.children.everybody() {
             tell_copy_behind(&request, &mut reply);
