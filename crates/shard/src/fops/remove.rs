@@ -36,10 +36,14 @@ pub(super) async fn remove(layer: &Arc<Layer>, ctx: &Context, mut request: Reque
     }
     let mut reply = outcome?;
     let removed = reply.xdata_mut().as_mut().and_then(|xdata| xdata.remove(keys::IATT_IN_XATTR)?.as_iatt().copied());
-    if let Some(other) =
-        removed.filter(|other| other.is_regular() && victim.is_none_or(|(stat, _)| stat.gfid != other.gfid))
-    {
-        sweep_unforeseen(layer, other.gfid);
+    let is_foreseen = |removed: &Iatt| {
+        let is_small = removed.size < Geometry(layer.options.block_bytes).start_of(1);
+        victim.is_some_and(|(stat, marker)| {
+            stat.gfid == removed.gfid && (marker.is_some() || is_small || stat.size == removed.size)
+        })
+    };
+    if let Some(removed) = removed.filter(|removed| removed.is_regular() && !is_foreseen(removed)) {
+        sweep_unforeseen(layer, removed.gfid);
     }
     if let Reply::RenameReply(reply) = &mut reply
         && reply.stat.is_regular()
@@ -51,8 +55,8 @@ pub(super) async fn remove(layer: &Arc<Layer>, ctx: &Context, mut request: Reque
     Ok(reply)
 }
 
-/// For a file that another client has given the name after its lookup. Its size went with the base, so the sweep looks
-/// for pieces from the first on.
+/// For a file that has got the name, or has filled its base, after its lookup. Its size went with the base, so the sweep
+/// looks for pieces from the first on.
 fn sweep_unforeseen(layer: &Arc<Layer>, base: Gfid) {
     cov_mark::hit!(another_file_was_removed);
     let geometry = Geometry(layer.options.block_bytes);
