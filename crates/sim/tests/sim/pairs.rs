@@ -410,3 +410,39 @@ fn a_directory_is_not_moved_into_itself_on_a_copy_that_is_being_healed() {
     cov_mark::check!(move_into_itself_is_taken_back);
     check([16_030_116]);
 }
+
+#[test]
+fn a_heal_does_not_bring_back_the_first_name_of_a_mail_that_was_moved_on() {
+    cov_mark::check!(former_name_is_accused_before_the_new_one_is_linked);
+    check([17_008_329]);
+}
+
+#[test]
+fn a_directory_keeps_no_old_name_on_the_one_copy_that_a_blackout_has_left() {
+    cov_mark::check!(change_of_a_directory_waits_for_an_absent_copy);
+    check([17_007_802, 17_029_087]);
+}
+
+#[test]
+fn a_name_is_not_made_on_another_set_while_an_absent_copy_may_have_it() {
+    cov_mark::check!(hashes_wait_for_an_absent_copy);
+    check([17_018_295]);
+}
+
+#[test]
+fn a_link_that_two_stale_copies_refuse_is_repeated_after_their_heal() {
+    cov_mark::check!(change_that_stale_copies_refuse_waits_for_their_heal);
+    check([16_031_358]);
+}
+
+#[test]
+fn a_rename_reports_the_file_that_it_has_moved() {
+    cov_mark::check!(rename_meets_another_file);
+    check([17_010_112]);
+}
+
+#[test]
+fn a_file_that_grows_during_its_removal_leaves_no_piece() {
+    cov_mark::check!(another_file_was_removed);
+    check([16_002_516]);
+}
