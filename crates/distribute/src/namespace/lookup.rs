@@ -80,6 +80,17 @@ impl Lookups {
         outcome
     }
 
+    /// Looks up a name that an earlier attempt of the caller's change may have made on some copies.
+    ///
+    /// # Errors
+    /// Never ENOENT, which would promise that the name is not made. Never [`Failure::is_outdated`]: the change would be
+    /// repeated as a new one, and take its own inode for another's.
+    pub(crate) async fn find_own(&self, ctx: &Context, parent: Gfid, name: &Bytes) -> Outcome<Entry> {
+        let ctx = Context { takes_volfiles: false, ..ctx.clone() };
+        let found = self.find(&ctx, &Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) }).await;
+        found.map_err(|failure| if failure.errno == Errno::ENOENT { Errno::EIO.into() } else { failure })
+    }
+
     async fn find_in(&self, ctx: &Context, request: &Lookup, dir: &Arc<Dir>) -> Outcome<Entry> {
         let set = Arc::clone(&dir.set);
         let (place, hashed) = ((request.parent, &request.name), dir.hashed(&request.name));
@@ -193,6 +204,10 @@ impl Lookups {
         };
         if hashed.is_some_and(is_shared) {
             return self.tidy(ctx, request, dir).await;
+        }
+        if replaced::may_be_replaced(&replies, hashed, (request.parent, &request.name)) {
+            cov_mark::hit!(file_that_may_be_replaced_waits_for_the_hashed_subvolume);
+            return Err(failure_of(replies, Errno::ENOTCONN));
         }
         let findings = everywhere(&answers(&set, &replies), hashed);
         match findings.found {

@@ -79,6 +79,17 @@ pub(crate) fn left_at(replies: &Replies<LookupReply>, place: (Gfid, &Bytes)) -> 
     proven.next().filter(|first| proven.all(|other| other == *first))
 }
 
+/// Whether a rename may have replaced the file that was found, and the subvolume that could tell is away. That is the name's
+/// hashed one, `home`, or any if the layout lacks that part.
+pub(crate) fn may_be_replaced(replies: &Replies<LookupReply>, home: Option<SubvolId>, place: (Gfid, &Bytes)) -> bool {
+    let is_away = |reply: &Option<Outcome<_>>| {
+        reply.as_ref().is_none_or(|reply| reply.as_ref().is_err_and(|failure| failure.errno == Errno::ENOTCONN))
+    };
+    let mut found = replies.iter().filter_map(|(_, reply)| reply.as_ref()?.as_ref().ok());
+    replies.iter().any(|(id, reply)| home.is_none_or(|home| home == id) && is_away(reply))
+        && found.any(|reply| marked(reply.xdata.as_ref(), place) == Some(reply.stat.gfid))
+}
+
 /// Whether a rename has given the file its new name on so few copies that a heal may take it back.
 pub(crate) fn may_be_undone(renamed: Option<&Outcome<LookupReply>>) -> bool {
     matches!(renamed, Some(Ok(reply)) if lacks_quorum(reply) && is_unfinished(reply))
