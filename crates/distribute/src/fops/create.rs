@@ -18,7 +18,7 @@ use crate::state::memory::{Dir, Location, Memories};
 use crate::state::subvols::{Subvol, Subvols};
 use crate::steps::ask::{gfid_of, look_at, nameless};
 use crate::steps::lock::{HeldLocks, LockRequest, Locker};
-use crate::steps::own_requests::{guard, in_doubt, internal, outdated, require_gfid};
+use crate::steps::own_requests::{guard, internal, outdated, require_gfid};
 use crate::steps::{former_names, links};
 
 const O_CREAT: u32 = 0o100;
@@ -186,8 +186,11 @@ impl NewFiles {
         if must_be_new && own.is_none() {
             return Err(Errno::EEXIST.into());
         }
-        let entry = self.lookups.find(ctx, &Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) }).await;
-        let entry = entry.map_err(|failure| if own.is_some() { in_doubt(failure) } else { failure })?;
+        let entry = if own.is_some() {
+            self.lookups.find_own(ctx, parent, name).await?
+        } else {
+            self.lookups.find(ctx, &Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) }).await?
+        };
         if must_be_new && own != Some(entry.reply.stat.gfid) {
             return Err(Errno::EEXIST.into());
         }

@@ -22,7 +22,7 @@ use crate::state::memory::{Dir, Hint, Location, Memories};
 use crate::state::subvols::{Replies, Subvol, Subvols};
 use crate::steps::ask::{is_any_unconfirmed, look_at, nameless};
 use crate::steps::lock::{LockRequest, Locker};
-use crate::steps::own_requests::{guard, in_doubt, internal, internal_xdata, outdated, require_gfid};
+use crate::steps::own_requests::{guard, internal, internal_xdata, outdated, require_gfid};
 use crate::steps::sync::sync_everywhere;
 
 /// RMDIR's flag to throw away a whole tree.
@@ -127,11 +127,11 @@ impl DirectoryChanges {
     /// earlier attempt of this request made it.
     async fn made_before(&self, ctx: &Context, parent: Gfid, name: &Bytes, own: Option<Gfid>) -> Outcome<Reply> {
         let Some(own) = own else { return Err(Errno::EEXIST.into()) };
-        let lookup = Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) };
-        let LookupReply { stat, postparent, .. } = self.lookups.find(ctx, &lookup).await.map_err(in_doubt)?.reply;
+        let LookupReply { stat, postparent, .. } = self.lookups.find_own(ctx, parent, name).await?.reply;
         if stat.gfid != own {
             return Err(Errno::EEXIST.into());
         }
+        cov_mark::hit!(mkdir_finds_the_directory_of_its_earlier_attempt);
         Ok(shown_entry(EntryReply { stat, preparent: postparent, postparent, xdata: None }).into())
     }
 

@@ -70,8 +70,3 @@ pub(crate) fn outdated(failure: &Failure) -> bool {
 pub(crate) fn has_other_layout(failure: &Failure) -> bool {
     failure.errno == Errno::EIO && failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::PREOP_CHECK_FAILED))
 }
-
-/// The failure of a change that an earlier attempt may have made on some copies. ENOENT would promise that it is not made.
-pub(crate) fn in_doubt(failure: Failure) -> Failure {
-    if failure.errno == Errno::ENOENT { Errno::EIO.into() } else { failure }
-}

@@ -288,6 +288,7 @@ async fn a_file_that_takes_the_old_name_between_two_steps_of_a_rename_is_not_los
         return;
     }
     cov_mark::check!(new_file_keeps_a_name_that_was_to_go);
+    cov_mark::check!(rename_meets_another_file);
     let volume = Volume::new(2);
     let other = volume.client();
     for (case, step) in (0..8).flat_map(|case| (0..4).map(move |step| (case, step))) {
