@@ -45,7 +45,7 @@ use inherited::InheritedRights;
 use last_names::LastNames;
 use marks::{DirtyMarks, NameMarks, Raised};
 use opened::require_good_copy;
-use plan::{NamesInOrder, Plan};
+use plan::{NamesInOrder, PLANS_MAX, Plan};
 use run::Changed;
 use undo::Undo;
 
@@ -159,23 +159,7 @@ impl NameChanges {
     }
 
     async fn without_lead(&self, ctx: &Context, mut request: Request, caller: &Caller) -> Outcome<Reply> {
-        let NamesInOrder { plan, gates, order, moves } = self.take_turn(ctx, &request).await?;
-        // Healers and movers come back by themselves, so only applications wait for a heal.
-        let (mut tries, mut may_heal) = (Tries::default(), !ctx.pid.is_internal());
-        let begun = loop {
-            match self.begin(&request, &plan, &gates).await {
-                Ok(begun) => break begun,
-                // A lead has no healer. Its client makes the change itself after this error.
-                Err(failure) if failure.errno == Errno::EIO && is_led(&request) => return Err(Errno::ENOTCONN.into()),
-                Err(failure) if failure.errno == Errno::EIO && std::mem::take(&mut may_heal) => {
-                    if !Box::pin(self.informed.heal(&plan)).await {
-                        return Err(failure);
-                    }
-                    cov_mark::hit!(refused_change_waits_for_a_heal);
-                }
-                Err(failure) => tries.again(&self.children, failure)?,
-            }
-        };
+        let (NamesInOrder { plan, order, moves, .. }, begun) = self.plan_and_begin(ctx, &request).await?;
         if caller.check(&request).is_err() || self.children.check_locks(ctx).is_err() {
             cov_mark::hit!(change_of_names_has_outlived_its_lock);
             self.marks.lower(&plan, begun.dirty_marks()).await;
@@ -208,6 +192,43 @@ impl NameChanges {
             Box::pin(require_good_copy(&self.reader, ctx, created)).await?;
         }
         Ok(reply)
+    }
+
+    async fn plan_and_begin(&self, ctx: &Context, request: &Request) -> Outcome<(NamesInOrder, LockedNames)> {
+        let mut plans = 1;
+        loop {
+            let turn = self.take_turn(ctx, request).await?;
+            let begun = self.begin_patiently(ctx, request, &turn).await?;
+            // A victim that is gone is doubted, and so has caused dirty marks.
+            let may_be_outdated = !begun.marked.is_empty() && !turn.plan.victims.is_empty() && plans < PLANS_MAX;
+            if !may_be_outdated || !Box::pin(self.has_other_victim(&turn.plan, begun.targets)).await {
+                return Ok((turn, begun));
+            }
+            cov_mark::hit!(change_is_planned_again_for_another_victim);
+            self.marks.lower(&turn.plan, begun.dirty_marks()).await;
+            plans += 1;
+        }
+    }
+
+    /// Repeats [`Self::begin`] after a lost brick, and once after a heal.
+    async fn begin_patiently(&self, ctx: &Context, request: &Request, turn: &NamesInOrder) -> Outcome<LockedNames> {
+        let NamesInOrder { plan, gates, .. } = turn;
+        // Healers and movers come back by themselves, so only applications wait for a heal.
+        let (mut tries, mut may_heal) = (Tries::default(), !ctx.pid.is_internal());
+        loop {
+            match self.begin(request, plan, gates).await {
+                Ok(begun) => return Ok(begun),
+                // A lead has no healer. Its client makes the change itself after this error.
+                Err(failure) if failure.errno == Errno::EIO && is_led(request) => return Err(Errno::ENOTCONN.into()),
+                Err(failure) if failure.errno == Errno::EIO && std::mem::take(&mut may_heal) => {
+                    if !Box::pin(self.informed.heal(plan)).await {
+                        return Err(failure);
+                    }
+                    cov_mark::hit!(refused_change_waits_for_a_heal);
+                }
+                Err(failure) => tries.again(&self.children, failure)?,
+            }
+        }
     }
 
     /// Locks the names, marks the directories where that is needed, and finds the copies that the change goes to.

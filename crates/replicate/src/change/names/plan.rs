@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mortar_logic::replicate::verdict::NewInode;
 use mortar_set::locks::gate::{Name, Pass};
 use mortar_types::fop::Lookup;
-use mortar_types::{Context, Errno, FileType, Gfid, Outcome, Reply, Request};
+use mortar_types::{ChildSet, Context, Errno, FileType, Gfid, Outcome, Reply, Request};
 
 use super::NameChanges;
 use super::opened::created_as;
@@ -12,8 +12,8 @@ use crate::read::hints::Hint;
 use crate::read::lookup::typed;
 use crate::scheme::OwnLock;
 
-/// How often a move is planned at most while other clients keep replacing the directory under its new name.
-const PLANS_MAX: u32 = 8;
+/// How often a change is planned at most while others keep replacing the directory that it removes.
+pub(super) const PLANS_MAX: u32 = 8;
 
 /// What a change of names locks and marks.
 pub(crate) struct Plan {
@@ -136,6 +136,17 @@ impl NameChanges {
             }
             _ => return Err(Errno::EINVAL.into()),
         })
+    }
+
+    /// Whether the directory that the change would remove on `targets` is another one than planned. A heal may have
+    /// replaced it while the change waited for its locks, and bricks lock a gfid that they do not have.
+    pub(super) async fn has_other_victim(&self, plan: &Plan, targets: ChildSet) -> bool {
+        let (Some(planned), Some((parent, name))) = (plan.victims.first(), plan.places.last()) else { return false };
+        let lookup = Lookup { gfid: Gfid::NULL, parent: *parent, flags: 0, name: name.clone(), xdata: None };
+        let root = Context::internal(Context::default().pid);
+        let replies = typed(self.children.broadcast(&root, targets, &lookup.into()).await);
+        let mut found = replies.iter().filter_map(|(_, reply)| Some(reply.as_ref()?.as_ref().ok()?.stat)).peekable();
+        found.peek().is_some() && found.all(|stat| stat.is_dir() && stat.gfid != *planned)
     }
 
     /// What a name leads to on some informed copy. After a power cut, a heal may yet give it to another one that lacks it.
