@@ -12,7 +12,7 @@ use mortar_set::children::Children;
 use mortar_set::locks::gate::Range;
 use mortar_set::locks::gone;
 use mortar_set::locks::kept::LockKind;
-use mortar_types::{ChildSet, Context, Errno, FileType, Gfid, Moment, Outcome, Reply, Request, Timespec};
+use mortar_types::{ChildSet, Context, Errno, Failure, FileType, Gfid, Moment, Outcome, Reply, Request, Timespec};
 
 use super::Tries;
 use super::unsynced::Unsynced;
@@ -189,6 +189,10 @@ impl AttributeChanges {
         let known = self.copies.known_lately(ctx, inode, fd).await?;
         let (kind, mut good) = (known.kind, known.readable.metadata);
         if good.is_empty() {
+            if !known.readable.metadata_sources.is_empty() {
+                cov_mark::hit!(change_waits_while_only_the_arbiter_has_the_attributes);
+                return Err(Failure::without_good_copy());
+            }
             return Err(Errno::EIO.into());
         }
         let (writers, hold) = Box::pin(self.lock(ctx, request, (inode, kind), fd)).await?;
