@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use serde::Serialize;
 
 use crate::clock::{self, Clock, Seconds};
-use crate::cluster::{Cluster, insist};
+use crate::cluster::{Cluster, MOUNT_POINT, insist};
 use crate::crew::Crew;
 use crate::event::{self, Declined, Harm, Mark, Stage};
 use crate::judge::terms::{Strike, Terms};
@@ -14,7 +14,7 @@ use crate::judge::{self, Breach, Fault};
 use crate::ledger::Answer;
 use crate::offline;
 use crate::plan::{Blow, Plan, Timing};
-use crate::setup::{CLIENTS, FRESH_CLIENT};
+use crate::setup::{CLIENTS, FRESH_CLIENT, GLUSTERFS_CLIENT};
 use crate::worker::Phase;
 
 /// How long the hosts work before the first event and after the last one.
@@ -99,6 +99,11 @@ fn begin(cluster: &Cluster, plan: &Plan, crew: &mut Crew) -> Result<()> {
     crew.finish()?;
     for blow in plan.blows.iter().filter(|blow| blow.event.has(Mark::NeedsBackup)) {
         event::back_up(cluster, blow.aim.server)?;
+        if plan.hosts.contains(&GLUSTERFS_CLIENT) {
+            // It tries to connect only every 3 s, and its calls fail meanwhile.
+            let (host, list) = (cluster.host(GLUSTERFS_CLIENT), format!("ls {MOUNT_POINT}"));
+            insist(cluster.settings.patience(), || cluster.run(host, &list))?;
+        }
     }
     // A heal that is left over would be a third event.
     cluster.await_whole(cluster.settings.patience())?;
