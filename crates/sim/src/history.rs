@@ -130,6 +130,8 @@ impl Access {
 struct Accesses {
     writes: Vec<Access>,
     reads: Vec<Access>,
+    /// Refused writes that reads may see while they run.
+    transient: Vec<Access>,
 }
 
 /// A period in which a client was paused.
@@ -258,6 +260,16 @@ impl History {
             if let Some(write) = inner.registers.get_mut(&register).and_then(|all| all.writes.get_mut(at)) {
                 // A write that never begins cannot explain any read.
                 (write.began, write.ended, write.value) = (NEVER, NEVER, Value::Absent);
+            }
+        }
+    }
+
+    /// Records that the writes may have been visible until now, even if they are refused.
+    pub fn note_transient(&self, begun: &PendingWrite) {
+        let ended = self.tick();
+        for (register, at) in &begun.writes {
+            if let Some(accesses) = self.inner.lock().registers.get_mut(register) {
+                accesses.transient.push(Access { ended, ..accesses.writes[*at].clone() });
             }
         }
     }

@@ -64,6 +64,26 @@ async fn a_rename_succeeds_although_another_client_removes_what_it_replaces() {
 }
 
 #[tokio::test]
+async fn a_file_that_grows_during_its_removal_leaves_no_piece() {
+    let Some(volume) = Volume::new() else { return };
+    cov_mark::check!(another_file_was_removed);
+    let (writer, remover) = (volume.unpromised_client(), volume.unpromised_client());
+    let gfid = writer.put("f", 0).await;
+    let stalled = remover.stall_unlinks().await;
+    let growth = async {
+        eventually("the unlink", || remover.take_log().iter().any(|request| matches!(request, Request::Unlink(_))))
+            .await;
+        let file = writer.open(gfid, O_RDWR).await;
+        writer.write(file, 0, &[7; 2 * PIECE as usize]).await.unwrap();
+        writer.close(file).await;
+        assert_eq!(volume.pieces(gfid), [(1, PIECE)]);
+        drop(stalled);
+    };
+    tokio::join!(remover.unlink("f"), growth).0.unwrap();
+    volume.swept(gfid).await;
+}
+
+#[tokio::test]
 async fn a_file_that_is_open_elsewhere_keeps_its_pieces_and_may_grow() {
     for pieces in [1, 3] {
         let Some(volume) = Volume::new() else { return };

@@ -66,6 +66,7 @@ impl Volume {
             may_claim: AtomicBool::new(false),
             is_squashed: AtomicBool::new(false),
             lock_gate: tokio::sync::Mutex::default(),
+            unlink_gate: tokio::sync::Mutex::default(),
             fops_left: AtomicI64::new(i64::MAX),
         });
         let links: Vec<_> = (0..2).map(|at| Link::new(&self.0[at], at, &line, is_promised)).collect();
@@ -133,6 +134,8 @@ struct Line {
     losses: Mutex<VecDeque<Loss>>,
     /// The locks of the shard layer pass this on their way.
     lock_gate: tokio::sync::Mutex<()>,
+    /// Unlinks pass this when they are in the log.
+    unlink_gate: tokio::sync::Mutex<()>,
     may_claim: AtomicBool,
     is_squashed: AtomicBool,
     /// The client dies after this many more fops.
@@ -215,6 +218,9 @@ impl Fops for Link {
             return Err(Errno::EIO.into());
         }
         self.line.log.lock().push(request.clone());
+        if kind == FopKind::Unlink {
+            drop(self.line.unlink_gate.lock().await);
+        }
         let outcome = self.top.call(&self.ctx(ctx), request).await;
         if self.suffers(Loss::After(kind)) { Err(Errno::ENOTCONN.into()) } else { outcome }
     }
@@ -311,6 +317,10 @@ impl Client {
     /// Keeps the client from changing a size until the guard is dropped.
     pub(crate) async fn stall_sizes(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.line.lock_gate.lock().await
+    }
+
+    pub(crate) async fn stall_unlinks(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.line.unlink_gate.lock().await
     }
 
     /// The bricks allow early answers from now on.

@@ -124,6 +124,10 @@ impl Actor {
         let writes = vec![(self.name_in(new_parent, new_name.clone()), Value::Inode(gfid))];
         let begun = self.begin(|| format!("link {gfid} to {new_parent}/{new_name:?}"), writes).exclusive();
         let outcome = self.fops.fop(&self.ctx(), Link { gfid, new_parent, new_name, xdata: None }).await;
+        if outcome.as_ref().is_err_and(|failure| failure.errno == Errno::ENOENT) {
+            // The limit "Remove against link".
+            self.stage.history.note_transient(&begun);
+        }
         self.end(begun, &outcome, |_| None);
         "link"
     }

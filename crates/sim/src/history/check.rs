@@ -18,7 +18,9 @@ impl HistoryData {
             let until = self.lost_power.filter(|_| is_gone).unwrap_or(NEVER);
             for read in accesses.reads.iter().filter(|read| read.ended < until) {
                 let others_until = self.others_until(register, read);
-                if !self.is_explained(register, accesses, read, others_until) {
+                let shows =
+                    |write: &Access| write.value == read.value && write.began < read.ended && read.began < write.ended;
+                if !accesses.transient.iter().any(shows) && !self.is_explained(register, accesses, read, others_until) {
                     let got = format!("{} got {:?} [{}..{}]", read.who, read.value, read.began, read.ended);
                     return Err(describe(register, accesses, &got));
                 }

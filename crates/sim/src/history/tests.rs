@@ -252,3 +252,15 @@ fn a_line_is_in_a_log_once() {
     };
     assert!(read(&[5]) && !read(&[]) && !read(&[5, 5]) && !read(&[5, 0]));
 }
+
+#[test]
+fn a_transient_value_may_be_seen_only_while_its_write_runs() {
+    let history = history();
+    let refused = write(&history, 1);
+    history.read("r", BLOCK, Value::Number(1), history.tick());
+    history.note_transient(&refused);
+    history.refuse(refused);
+    assert_eq!(history.check(), Ok(()));
+    history.read("r", BLOCK, Value::Number(1), history.tick());
+    assert!(history.check().is_err());
+}

@@ -49,7 +49,7 @@ fn a_paused_mount_does_not_go_on_with_the_one_copy_that_has_kept_its_lock() {
 #[test]
 fn two_of_three_copies_give_a_mail_one_name_after_an_interrupted_rename() {
     cov_mark::check!(rename_is_completed_without_a_copy);
-    check(Setup { operations: 25, ..MAILDIR }, "freeze,kill", [1025, 1264]);
+    check(Setup { operations: 25, ..MAILDIR }, "freeze,kill", [1556, 1629, 2073]);
 }
 
 #[test]

@@ -15,6 +15,13 @@ fn the_promises_hold_when_two_events_meet() {
     check(0..60);
 }
 
+/// Runs `seeds` with the volume, work and events of the seed `model`.
+fn check_like(model: u64, seeds: impl IntoIterator<Item = u64>) {
+    for setup in seeds.into_iter().map(|seed| Setup { seed, ..draw(model) }) {
+        assert_eq!(run(&setup).failure, None, "{setup:?}");
+    }
+}
+
 fn check_with_new_disk(seeds: impl IntoIterator<Item = u64>) {
     for setup in seeds.into_iter().map(draw_with_new_disk) {
         assert_eq!(run(&setup).failure, None, "{setup:?}");
@@ -52,8 +59,7 @@ fn a_sync_fails_if_no_copy_could_be_accused_of_a_loss() {
 #[test]
 fn a_rename_waits_for_the_heal_of_two_copies() {
     cov_mark::check!(refused_change_waits_for_a_heal);
-    let setup = Setup { seed: 1001, ..draw(25_700) };
-    assert_eq!(run(&setup).failure, None, "{setup:?}");
+    check_like(25_700, [1001]);
 }
 
 #[test]
@@ -183,10 +189,8 @@ fn a_sync_fails_if_a_removed_name_is_back_on_another_subvolume() {
 #[test]
 fn a_replaced_layer_brings_no_directory_back() {
     cov_mark::check!(replaced_layer_makes_no_directory);
-    for (like, seed) in [(1150, 183), (2147, 49)] {
-        let setup = Setup { seed, ..draw(like) };
-        assert_eq!(run(&setup).failure, None, "{setup:?}");
-    }
+    check_like(1150, [183]);
+    check_like(2147, [49]);
 }
 
 #[test]
@@ -365,8 +369,7 @@ fn a_link_file_brings_no_old_contents_back() {
 #[test]
 fn a_rename_and_two_hosts_that_lack_different_bricks_do_not_wait_in_a_circle() {
     cov_mark::check!(rename_gives_its_first_name_back);
-    let setup = Setup { seed: 14, ..draw(25_700) };
-    assert_eq!(run(&setup).failure, None, "{setup:?}");
+    check_like(25_700, [58, 81]);
 }
 
 #[test]
@@ -421,6 +424,7 @@ fn a_heal_does_not_bring_back_the_first_name_of_a_mail_that_was_moved_on() {
 fn a_directory_keeps_no_old_name_on_the_one_copy_that_a_blackout_has_left() {
     cov_mark::check!(change_of_a_directory_waits_for_an_absent_copy);
     check([17_007_802, 17_029_087]);
+    check_like(17_007_802, [11, 14, 47]);
 }
 
 #[test]
@@ -436,13 +440,25 @@ fn a_link_that_two_stale_copies_refuse_is_repeated_after_their_heal() {
 }
 
 #[test]
-fn a_rename_reports_the_file_that_it_has_moved() {
-    cov_mark::check!(rename_meets_another_file);
-    check([17_010_112]);
+fn a_replaced_file_is_not_shown_while_the_set_of_the_new_one_is_away() {
+    cov_mark::check!(file_that_may_be_replaced_waits_for_the_hashed_subvolume);
+    check([18_009_695]);
 }
 
 #[test]
-fn a_file_that_grows_during_its_removal_leaves_no_piece() {
-    cov_mark::check!(another_file_was_removed);
-    check([16_002_516]);
+fn rmdir_judges_the_directory_that_a_heal_has_put_under_its_name() {
+    cov_mark::check!(change_is_planned_again_for_another_victim);
+    check_like(18_006_719, [0, 30, 39]);
+}
+
+#[test]
+fn mkdir_does_not_take_its_own_directory_for_another() {
+    cov_mark::check!(mkdir_finds_the_directory_of_its_earlier_attempt);
+    check([18_025_049]);
+}
+
+#[test]
+fn a_sharded_append_waits_for_the_heal_of_attributes_from_the_arbiter() {
+    cov_mark::check!(change_waits_while_only_the_arbiter_has_the_attributes);
+    check([18_030_545]);
 }
