@@ -314,3 +314,16 @@ async fn a_refused_repeat_accuses_the_stale_copy_on_which_the_lost_lead_has_move
     assert_eq!(client.fop(rename(Some(repeat))).await.unwrap_err().errno, Errno::ENOENT);
     assert!(volume.counters(1, &["cur"], PENDING[0]).ends_with('1'));
 }
+
+/// The shard layer records no fd that is closed, and would take its appends for writes at an offset.
+#[tokio::test(start_paused = true)]
+async fn a_file_that_the_lead_has_created_is_open_for_its_creator() {
+    let volume = Volume::new(2);
+    let clients = pair(&volume);
+    for (number, client) in clients.iter().cycle().take(6).enumerate() {
+        client.mkdir(Gfid::ROOT, &number.to_string()).await.unwrap();
+    }
+    volume.clear_logs();
+    let created = clients[0].create(Gfid::ROOT, "log").await.unwrap();
+    assert_eq!((asks(&volume), created.done.is_closed), (1, false));
+}

@@ -66,6 +66,8 @@ impl NameChanges {
             // Send the following writes to the lead as well.
             inode.data.contend(self.contended_max);
             created.fd = self.fds.register_closed(ctx, inode, create.flags);
+            // Only the lead has closed the file. Layers above must still record this fd, with its flags.
+            created.done.is_closed = false;
         }
         Some(Ok(reply))
     }
