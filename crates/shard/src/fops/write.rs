@@ -8,7 +8,7 @@ use std::ops::Range;
 use futures::future::join_all;
 use mortar_types::fop::{ChangeReply, Discard, Fallocate, Fsync, Read, ReadReply, Statfs, Write, WriteReply, Zerofill};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC, O_SYNC};
-use mortar_types::{Belief, Errno, Failure, Fd, Gfid, Outcome, Reply, Request, Value, keys};
+use mortar_types::{Errno, Failure, Fd, Gfid, Outcome, Reply, Request, Value, keys};
 use parking_lot::Mutex;
 
 use super::read::read;
@@ -84,7 +84,8 @@ async fn append(
     }
     *in_doubt.lock() = None;
     let done = write_at(turn.target(), &turn.base, start, request).await?;
-    if let Some(failure) = done.failure.filter(|failure| failure.errno == Belief::EVICTED) {
+    // Another host's append could follow a short one. So what the first pieces have got stays beyond the size.
+    if let Some(failure) = done.failure.filter(|failure| !matches!(failure.errno, Errno::ENOSPC | Errno::EDQUOT)) {
         return Err(failure);
     }
     *in_doubt.lock() = Some(start..done.end);

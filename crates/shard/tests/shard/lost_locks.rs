@@ -1,6 +1,6 @@
 //! A client that loses the lock of a file's size in the middle of its turn.
 
-use mortar_types::fop::FopKind::{Ftruncate, Fxattrop, Read, Unlink, Write};
+use mortar_types::fop::FopKind::{Ftruncate, Fxattrop, Mknod, Read, Unlink, Write};
 use mortar_types::open_flags::{O_APPEND, O_RDWR};
 
 use crate::volume::Loss::{After, Before};
@@ -70,4 +70,16 @@ async fn a_piece_that_only_a_stale_copy_calls_gone_is_synced_again() {
     let sync = client.fop(Fsync { gfid: file.0, fd: file.1, datasync: 1, xdata: None });
     client.despite(&[Loss::Stale(FopKind::Fsync)], sync).await.unwrap();
     assert_eq!(client.take_kinds().last(), Some(&FopKind::Fsync));
+}
+
+/// The caller would append the rest in another turn, after the lines of other hosts.
+#[tokio::test]
+async fn an_append_across_two_pieces_is_never_short() {
+    let Some(volume) = Volume::new() else { return };
+    let client = volume.client();
+    let file = client.open(client.put("f", 0).await, O_RDWR | O_APPEND).await;
+    client.write(file, 0, &[7; PIECE as usize - 2]).await.unwrap();
+    client.despite(&[Loss::Reported(Mknod)], client.write(file, 0, b"torn")).await.unwrap_err();
+    client.despite(&[After(Mknod)], client.write(file, 0, b"line")).await.unwrap();
+    assert_eq!(client.read(file, PIECE - 2, PIECE).await.unwrap(), "line");
 }
