@@ -36,6 +36,8 @@ impl Syncs<'_> {
             if Box::pin(self.is_right(ctx, dir, &name, Some(gfid))).await? {
                 // The lookup may have healed the name, or accused a copy.
                 unsure = children.everybody();
+            } else if is_internal {
+                return Err(Errno::EIO.into());
             } else {
                 self.losses.note(
                     gfid,
@@ -47,7 +49,8 @@ impl Syncs<'_> {
             Box::pin(self.data.unsynced.sync_place(ctx, gfid, unsure)).await?;
         }
         self.losses.forget_place(gfid, began);
-        self.report(gfid, fd).map(|()| reply)
+        // A rename syncs only for the sake of the name.
+        if is_internal { Ok(reply) } else { self.report(gfid, fd).map(|()| reply) }
     }
 
     pub(crate) async fn fsyncdir(&self, ctx: &Context, request: Fsyncdir) -> Outcome<Reply> {

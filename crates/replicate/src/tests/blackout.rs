@@ -34,6 +34,20 @@ async fn each_open_file_is_told_once_of_a_write_that_all_copies_have_lost() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_sync_within_a_rename_leaves_a_loss_to_the_application() {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let file = client.file("a").await;
+    client.fsync(file).await.unwrap();
+    client.write(file, 0, "lost").await.unwrap();
+    lose_power(&volume, &[0, 1]).await;
+    let xdata = Some(Dict::new().with(keys::INTERNAL_FOP, Value::str("yes")));
+    assert_eq!(errno(client.fop(Fsync { gfid: file.0, fd: Fd::ANONYMOUS, datasync: 0, xdata }).await), None);
+    let later = (file.0, client.open(file.0, 2).await.unwrap());
+    assert_eq!(errno(client.fsync(later).await), Some(Errno::EIO));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_that_one_copy_has_lost_survives_a_blackout_or_is_reported() {
     for can_sync in [true, false] {
         let volume = Volume::new(2);
