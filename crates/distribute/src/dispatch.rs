@@ -5,6 +5,7 @@ use std::sync::Arc;
 use mortar_types::{Context, Errno, Outcome, Reply, Request};
 
 use crate::admin::Admin;
+use crate::fops::attempts::Attempts;
 use crate::fops::attributes::Attributes;
 use crate::fops::create::NewFiles;
 use crate::fops::directory_changes::DirectoryChanges;
@@ -68,13 +69,42 @@ impl Dispatch {
         self.paths.around(ctx, request, |request| self.serve(ctx, request)).await
     }
 
+    /// Makes a name. A dead client or a power cut may have left a link file of that name, which leads nowhere. A search of
+    /// all subvolumes removes it.
+    async fn make_name(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        let (Some((parent, name)), _) = request.made_and_removed() else { return Err(Errno::EINVAL.into()) };
+        let name = (parent, name.clone());
+        let mut attempts = Attempts::default();
+        loop {
+            let failure = match self.make_name_once(ctx, request.clone()).await {
+                Err(failure) if failure.errno == Errno::EEXIST => failure,
+                // CREATE has opened the link file, which stays until it is closed in the background.
+                Err(failure) if failure.errno == Errno::ENOENT && matches!(request, Request::Create(_)) => failure,
+                outcome => return outcome,
+            };
+            if attempts.next().await.is_none()
+                || !matches!(Box::pin(self.lookups.find_anywhere(ctx, &name)).await, Ok(None))
+            {
+                return Err(failure);
+            }
+        }
+    }
+
+    async fn make_name_once(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        match request {
+            Request::Create(request) => self.new_files.create(ctx, request).await,
+            Request::Link(request) => self.new_files.link(ctx, request).await,
+            Request::Mkdir(request) => self.directory_changes.mkdir(ctx, request).await,
+            _ => self.new_files.make(ctx, request).await,
+        }
+    }
+
     async fn serve(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         match request {
             Request::Lookup(request) => self.lookups.call(ctx, request).await,
-            Request::Create(request) => self.new_files.create(ctx, request).await,
-            Request::Mknod(_) | Request::Symlink(_) => self.new_files.make(ctx, request).await,
-            Request::Link(request) => self.new_files.link(ctx, request).await,
-            Request::Mkdir(request) => self.directory_changes.mkdir(ctx, request).await,
+            Request::Create(_) | Request::Mknod(_) | Request::Symlink(_) | Request::Link(_) | Request::Mkdir(_) => {
+                self.make_name(ctx, request).await
+            }
             Request::Unlink(request) => self.removals.unlink(ctx, request).await,
             Request::Rmdir(request) => self.directory_changes.rmdir(ctx, request).await,
             Request::Rename(request) => self.renames.rename(ctx, request).await,

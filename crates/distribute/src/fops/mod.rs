@@ -1,6 +1,6 @@
 //! The parts that serve requests, one file for each family of requests.
 
-mod attempts;
+pub(crate) mod attempts;
 pub(crate) mod attributes;
 pub(crate) mod create;
 pub(crate) mod directory_changes;

@@ -84,8 +84,11 @@ impl Renames {
             let target =
                 if fresh { self.lookups.find_anywhere(ctx, &new).await? } else { self.glance(ctx, &new, true).await? };
             let Some(cached) = source.1 else {
+                let is_new_name = target.is_none();
                 match Box::pin(self.directory_changes.rename(ctx, request.clone(), source.0, target)).await {
                     Err(failure) if failure.errno == Errno::ESTALE => last = failure,
+                    // A link file that leads nowhere may have the new name. The retry's search removes it.
+                    Err(failure) if failure.errno == Errno::ENOTDIR && is_new_name && !fresh => last = failure,
                     outcome => return outcome,
                 }
                 for gfid in [old.0, new.0, source.0] {

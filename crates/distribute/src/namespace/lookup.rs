@@ -211,7 +211,7 @@ impl Lookups {
         }
         let findings = everywhere(&answers(&set, &replies), hashed);
         match findings.found {
-            NameKind::Directory => {
+            NameKind::Directory if findings.stale.is_empty() || hashed.is_none() => {
                 if ctx.takes_volfiles && rivals::is_on_leaving_subvolume(&set, &replies) {
                     // That subvolume may have left the volume, and have a directory that was removed since.
                     cov_mark::hit!(rival_on_a_leaving_subvolume_asks_for_the_volfile);
@@ -237,7 +237,7 @@ impl Lookups {
             NameKind::Unknown(errno) => Err(failure_of(replies, errno)),
             // Link files are wrong, or seem wrong because a file is moving; or another client is replacing a file by a
             // directory. Look again under the name's lock.
-            NameKind::File { .. } | NameKind::Nothing | NameKind::FileAndDirectory => {
+            NameKind::File { .. } | NameKind::Directory | NameKind::Nothing | NameKind::FileAndDirectory => {
                 self.tidy(ctx, request, dir).await
             }
         }
@@ -322,7 +322,9 @@ impl Lookups {
         }
         if held.is_some() {
             for stale in &findings.stale {
-                drop(links::unlink_link(&root, set.get(*stale), parent, name, true).await);
+                if links::unlink_link(&root, set.get(*stale), parent, name, true).await.is_ok() {
+                    replies[*stale] = Some(Err(Errno::ENOENT.into()));
+                }
             }
         }
         match findings.found {

@@ -8,7 +8,8 @@ use mortar_distribute::Options;
 use mortar_logic::distribute::linkto;
 use mortar_logic::shard::{PIECES, PIECES_NAME};
 use mortar_types::fop::{Mkdir, Mknod, Unlink};
-use mortar_types::{Context, Dict, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, Value, keys};
+use mortar_types::open_flags::{O_EXCL, O_RDWR};
+use mortar_types::{Context, Dict, FileType, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, Value, keys};
 
 use crate::bricks::{Volume, many};
 use crate::can_run;
@@ -55,6 +56,44 @@ async fn a_piece_of_a_sharded_file_is_found_without_its_link_file() {
     let unlink = Unlink { parent: PIECES, name: name.clone().into(), flags: 0, xdata: None };
     client.connections[link].call(&client.ctx, unlink.into()).await.unwrap();
     assert_eq!(volume.client().content(PIECES, &name).await.unwrap(), "new");
+}
+
+/// A mount that dies in a rename leaves one, also where the name does not belong.
+#[tokio::test]
+async fn a_link_file_that_leads_nowhere_is_in_the_way_of_no_new_name() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let dir = client.mkdir(Gfid::ROOT, "d").await.unwrap();
+    let linked = client.put(dir, "linked").await;
+    let ways = ["link", "mkdir", "move", "create", "create-new"];
+    let cases = ways.into_iter().cycle().zip(many(40)).flat_map(|case| [(case.clone(), 0), (case, 1)]);
+    for ((way, name), at) in cases {
+        let target = linkto::value(client.connections[1 - at].name());
+        let xdata = Dict::new().with(keys::GFID_REQ, Value::Gfid(Gfid::random())).with(keys::XATTR_DHT_LINKTO, target);
+        let mode = FileType::Regular.mode_bits() | linkto::MODE;
+        let link = Mknod { parent: dir, dev: 0, mode, umask: 0, name: name.clone().into(), xdata: Some(xdata) };
+        client.connections[at].call(&client.ctx, link.into()).await.unwrap();
+        let made = match way {
+            "link" => client.link(linked, dir, &name).await.map(drop),
+            "mkdir" => client.mkdir(dir, &name).await.map(drop),
+            "move" => {
+                client.mkdir(dir, "moved").await.unwrap();
+                client.rename((dir, "moved"), (dir, &name)).await.map(drop)
+            }
+            "create" => client.create_with(dir, &name, O_RDWR).await.map(drop),
+            _ => client.create_with(dir, &name, O_RDWR | O_EXCL).await.map(drop),
+        };
+        assert_eq!(made, Ok(()), "{way} {name} {at}");
+        let is_dir = client.lookup(dir, &name).await.unwrap().stat.is_dir();
+        let removed = if is_dir { client.rmdir(dir, &name).await } else { client.unlink(dir, &name).await };
+        assert_eq!(removed.map(drop), Ok(()), "{way} {name} {at}");
+        // Not every way meets the link file.
+        let unlink = Unlink { parent: dir, name: name.into(), flags: 0, xdata: None };
+        drop(client.connections[at].call(&client.ctx, unlink.into()).await);
+    }
 }
 
 #[derive(Default)]

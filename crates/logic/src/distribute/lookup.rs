@@ -72,10 +72,8 @@ pub fn everywhere(answers: &SubvolMap<SubvolAnswer>, hashed: Option<SubvolId>) -
         SubvolAnswer::Failed(errno) => Some(*errno),
         _ => None,
     });
-    match (directories > 0, file) {
-        (true, Some(_)) => return nothing_to_do(NameKind::FileAndDirectory),
-        (true, None) => return nothing_to_do(NameKind::Directory),
-        (false, _) => {}
+    if directories > 0 && file.is_some() {
+        return nothing_to_do(NameKind::FileAndDirectory);
     }
     let closed_links = |keep: Option<SubvolId>| {
         let stale = |(id, answer): (SubvolId, &SubvolAnswer)| match answer {
@@ -85,11 +83,11 @@ pub fn everywhere(answers: &SubvolMap<SubvolAnswer>, hashed: Option<SubvolId>) -
         answers.iter().filter_map(stale).collect::<Vec<_>>()
     };
     let Some((at, gfid)) = file else {
+        let found =
+            if directories > 0 { NameKind::Directory } else { failed.map_or(NameKind::Nothing, NameKind::Unknown) };
         // A link file may point to a file on a subvolume that does not answer.
-        return match failed {
-            Some(errno) => nothing_to_do(NameKind::Unknown(errno)),
-            None => Findings { found: NameKind::Nothing, pointer: Pointer::Right, stale: closed_links(None) },
-        };
+        let stale = if failed.is_some() { Vec::new() } else { closed_links(None) };
+        return Findings { found, pointer: Pointer::Right, stale };
     };
     let other =
         answers.iter().any(|(_, answer)| matches!(answer, SubvolAnswer::File { gfid: other, .. } if *other != gfid));
@@ -173,6 +171,7 @@ mod tests {
         let silent = judge(&[link(1, false), SubvolAnswer::Failed(Errno::ENOTCONN)]);
         assert_eq!((silent.found, silent.stale.len()), (NameKind::Unknown(Errno::ENOTCONN), 0));
         assert_eq!(judge(&[FILE, link(0, false)]).stale, [SubvolId(1)]);
+        assert_eq!(judge(&[SubvolAnswer::Directory { gfid: OTHER }, link(0, false)]).stale, [SubvolId(1)]);
     }
 
     #[test]
