@@ -145,6 +145,7 @@ impl Plan {
         let each_one_server = first.is_of_one_server() && second.is_of_one_server();
         let same_server = each_one_server && self.blows[0].aim.server == self.blows[1].aim.server;
         match self.setup.layout {
+            _ if self.setup.sharded && self.starts_older() && self.has(Mark::HarmsOlderPieces) => false,
             _ if spares_the_copies(first) || spares_the_copies(second) || same_server => true,
             // Without a third member, two replicas split if both fail in turn.
             Layout::Replica2 => false,
@@ -292,6 +293,10 @@ mod tests {
         assert!(strikes_two_servers("--layout witness --pair kill-server,cut-server"));
         assert!(!strikes_two_servers("--layout replica2 --pair kill-server,cut-server"));
         assert!(!strikes_two_servers("--layout witness,arbiter --pair kill-server,exchange-disk"));
-        assert!(Schedule::new(&settings("--layout distribute --pair grow,exchange-disk")).next().is_none());
+        for words in
+            ["--layout distribute --pair grow,exchange-disk", "--older old --sharded true --pair upgrade,squash"]
+        {
+            assert!(Schedule::new(&settings(words)).next().is_none(), "{words}");
+        }
     }
 }

@@ -19,7 +19,10 @@ pub(crate) use stage::{Declined, Stage};
 #[rustfmt::skip]
 pub(crate) static EVENTS: &[Event] = {
     use Harm::{AllServers, ClientLink, Disk, EachServer, Mount, Network, Nothing, Server};
-    use Mark::{Accuses, AddsCopy, CutsPower, Moves, NeedsBackup, NeedsMover, NeedsOlder, NeedsReplicas, NeedsTwoSets};
+    use Mark::{
+        Accuses, AddsCopy, CutsPower, HarmsOlderPieces, Moves, NeedsBackup, NeedsMover, NeedsOlder, NeedsReplicas,
+        NeedsTwoSets,
+    };
     &[
         row("kill-brick", Server, &[], crashes::brick, "A server's bricks are killed, and its daemon starts them again"),
         row("kill-daemon", Server, &[], crashes::daemon, "A server's daemon is killed"),
@@ -30,7 +33,7 @@ pub(crate) static EVENTS: &[Event] = {
         row("power-cut", Server, &[CutsPower], crashes::power_cut, "A server loses power and all that is not synced"),
         row("blackout", AllServers, &[CutsPower], crashes::blackout, "All servers lose power"),
         row("fail-disk", Server, &[CutsPower], disks::fail, "A server's disk answers EIO until the server is started again"),
-        row("fill-disk", Server, &[], disks::fill, "Another program takes all room on a server's disk"),
+        row("fill-disk", Server, &[HarmsOlderPieces], disks::fill, "Another program takes all room on a server's disk"),
         row("cut-server", Server, &[], network::server, "A server is cut off"),
         row("cut-one-way", Server, &[], network::one_way, "A server can only send, or only receive"),
         row("cut-member", Server, &[], network::member, "A server reaches the clients, but no other server"),
@@ -54,7 +57,7 @@ pub(crate) static EVENTS: &[Event] = {
         row("add-copy", EachServer, &[AddsCopy], bricks::add_copy, "Each replica set gets one more copy, and then loses an old one"),
         row("volume-set", Nothing, &[], options::of_mounts, "Options change, and with them the mounts' graphs"),
         row("throttle", Nothing, &[], options::of_jobs, "The pace of movers and healers changes"),
-        row("squash", Nothing, &[Accuses], options::squash, "All users are squashed for a while"),
+        row("squash", Nothing, &[Accuses, HarmsOlderPieces], options::squash, "All users are squashed for a while"),
     ]
 };
 
@@ -127,6 +130,8 @@ pub(crate) enum Mark {
     Accuses,
     /// The servers begin with the older program.
     NeedsOlder,
+    /// The older program's bricks cannot keep sharded files right through it.
+    HarmsOlderPieces,
 }
 
 /// What was drawn for an event, which uses the parts that it needs.

@@ -39,6 +39,7 @@ pub(crate) static WORKS: &[Work] = &[
     idle_dirs::WORK,
     scramble::WORK,
     copies::WORK,
+    log::NEW_LOGS,
 ];
 
 #[derive(Debug)]
