@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use mortar_logic::distribute::layout::LayoutSlot;
 use mortar_logic::distribute::linkto;
 use mortar_logic::distribute::lookup::{NameKind, Pointer, SubvolAnswer, everywhere};
 use mortar_logic::distribute::merge;
@@ -374,7 +375,15 @@ impl Lookups {
     ) -> Outcome<Entry> {
         let Some(view) = View::new(replies, home) else { return Err(Errno::ESTALE.into()) };
         let place = place_for_heal(ctx, &set, &view, place).await;
+        let is_missing_at_home = home.is_some_and(|home| view.layout.slots()[home] == LayoutSlot::Missing);
         let view = self.directories.heal(ctx, &set, place.as_ref(), view, Heals::WithParents).await?;
+        // The heal may have finished a rename that a dead client had begun, and so have taken this name away.
+        if let Some((parent, name)) = place.clone().filter(|_| is_missing_at_home) {
+            let replies = look_everywhere(ctx, &set, &Lookup { parent, name, ..nameless(Gfid::NULL) }, None).await;
+            if everywhere(&answers(&set, &replies), home).found == NameKind::Nothing {
+                return Err(Errno::ENOENT.into());
+            }
+        }
         let reply = view.answer()?;
         self.directories.remember(set, generation, begun, place, &view);
         Ok(Entry { reply, cached: None })

@@ -217,7 +217,7 @@ async fn a_directory_that_was_moved_on_some_subvolumes_follows_with_its_files() 
         let at_home: &dyn Fops = &*client.connections[home];
         at_home.fop(&client.ctx, rename).await.unwrap();
         let other = volume.client();
-        let _ = other.lookup(ROOT, first).await;
+        assert_eq!(other.lookup(ROOT, first).await.is_ok(), first == "new", "a directory has one name");
         assert_eq!(other.lookup(ROOT, "new").await.unwrap().stat.gfid, dir);
         let mut found = other.list(dir).await;
         found.sort();
