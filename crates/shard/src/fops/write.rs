@@ -19,6 +19,7 @@ use crate::state::file::{Appended, Base};
 use crate::steps::base::Target;
 use crate::steps::pieces::{self, IfMissing, PieceReply};
 use crate::steps::timers::time_of;
+use crate::steps::{markers, sweep};
 
 const FALLOC_FL_KEEP_SIZE: u32 = 1;
 
@@ -123,8 +124,14 @@ async fn write_at(target: Target<'_>, base: &Base, offset: u64, request: &Write)
         }
         .into()
     };
-    match change_pieces(target, offset, target.file.geometry.spans(range), IfMissing::Make(base.stat.mode), build).await
-    {
+    let (end, spans) = (range.end, target.file.geometry.spans(range));
+    let done = change_pieces(target, offset, spans, IfMissing::Make(base.stat.mode), build).await;
+    if done.end < end && done.has_new_piece && base.stat.nlink == 0 {
+        // The size will not cover the new piece, and no removal is left that could find it.
+        markers::leave(target.layer, &as_root(target.ctx), target.file, end.max(base.size())).await;
+        sweep::wake(target.layer);
+    }
+    match done {
         Progress { end, failure: Some(failure), .. } if end == offset => Err(failure),
         done => Ok(done),
     }

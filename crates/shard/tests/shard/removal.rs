@@ -114,6 +114,20 @@ async fn a_removed_file_that_grows_and_shrinks_leaves_no_marker() {
     volume.swept(file.0).await;
 }
 
+#[tokio::test]
+async fn a_failed_write_to_a_removed_file_leaves_no_piece() {
+    let Some(volume) = Volume::new() else { return };
+    let client = volume.client();
+    let file = client.create("f").await;
+    client.unlink("f").await.unwrap();
+    tokio::time::sleep(SWEEPS).await;
+    let across = client.write(file, 0, &[7; PIECE as usize + 1]);
+    client.despite(&[crate::volume::Loss::Stale(mortar_types::FopKind::Write)], across).await.unwrap_err();
+    assert_eq!(volume.pieces(file.0), [(1, 1)]);
+    client.close(file).await;
+    volume.swept(file.0).await;
+}
+
 /// The clients have no promises: for clients that have them, a brick keeps each removed file for a while.
 #[tokio::test]
 async fn wherever_a_client_dies_the_next_one_leaves_the_whole_file_or_nothing() {
