@@ -9,7 +9,8 @@ use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Iatt, Outcome, Request,
 use tokio::time::{Instant, sleep};
 
 /// The most bytes that are searched for an append. Other clients may have appended since the kernel saw the end of the file.
-const LOOKED_THROUGH_MAX: u32 = 1 << 20;
+const LOOKED_THROUGH_MAX: u64 = 64 << 20;
+const READ_BYTES: u64 = 1 << 20;
 /// After an outage the bricks come back one by one, and the last one may be the only one that knows of the change.
 const ALL_BACK_WITHIN: Duration = Duration::from_secs(2);
 const ASK_EVERY: Duration = Duration::from_millis(100);
@@ -76,15 +77,23 @@ pub(crate) async fn appended(volume: &dyn Fops, write: &Write, own_end: Option<u
         // If the file is shorter than expected, a power cut has lost earlier appends.
         return Ok(Appended::Not(size));
     }
-    let Some(more) = u32::try_from(size - offset).ok().filter(|more| *more <= LOOKED_THROUGH_MAX) else {
+    if size - offset > LOOKED_THROUGH_MAX {
         // Too much to search, so the write can be neither skipped nor repeated safely.
         return Err(Errno::EIO.into());
-    };
-    let read = Read { gfid, fd: Fd::ANONYMOUS, offset, size: more, flags: 0, xdata: None };
-    let there = volume.fop(&Context::default(), read).await?.data;
+    }
+    let mut there = Vec::new();
+    for from in (offset..size).step_by(READ_BYTES as usize) {
+        let size = READ_BYTES.min(size - from) as u32;
+        let read = Read { gfid, fd: Fd::ANONYMOUS, offset: from, size, flags: 0, xdata: None };
+        let part = volume.fop(&Context::default(), read).await?.data;
+        there.extend_from_slice(&part);
+        if part.len() < size as usize {
+            break;
+        }
+    }
     if data.starts_with(&there) {
         return Ok(Appended::At(offset));
     }
-    let found = there.windows(data.len().max(1)).position(|part| part == data);
+    let found = memchr::memmem::find(&there, data);
     Ok(found.map_or(Appended::Not(size), |after| Appended::At(offset + after as u64)))
 }

@@ -517,6 +517,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn an_append_is_made_once_behind_the_long_records_of_other_hosts() {
+        for fault in [Fault::Die, Fault::DieAfter] {
+            let (brick, ctx) = (Brick::new("b"), Context::default());
+            let mount = mount(&brick);
+            let fd = mount.fop(&ctx, create("log", FILE)).await.unwrap().fd;
+            // The line then lies across two reads of the search.
+            let theirs = vec![7; (2 << 20) - 2];
+            brick.connect().call(&ctx, Write::new(FILE, Fd::ANONYMOUS, 0, theirs.clone()).into()).await.unwrap();
+            interrupted(&brick, &*mount, fault, line(fd, 0).into(), &[]).await.unwrap();
+            assert_eq!(&brick.at(&["log"]).unwrap().data[theirs.len()..], b"line");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn the_root_shows_its_last_attributes_at_once() {
         let (brick, began, ctx) = (Brick::new("b"), Instant::now(), Context::default());
         let (mount, stat) = (mount(&brick), Stat { gfid: ROOT, xdata: None });
