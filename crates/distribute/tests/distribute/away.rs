@@ -287,3 +287,36 @@ async fn a_new_name_waits_for_a_layout_that_is_being_written() {
         top.call(&Context::default(), request).await.unwrap();
     }
 }
+
+/// Makes a directory, but answers as a replica set does when only some of its copies could.
+struct HalfMakes(Arc<DirectConnection>);
+
+#[async_trait]
+impl Fops for HalfMakes {
+    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        let is_first =
+            matches!(&request, Request::Mkdir(mkdir) if mkdir.xdata.iter().any(|it| it.contains(keys::XATTR_DHT_MDS)));
+        let reply = self.0.call(ctx, request).await?;
+        if is_first { Err(Errno::ESTALE.into()) } else { Ok(reply) }
+    }
+
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+}
+
+#[tokio::test]
+async fn mkdir_does_not_take_its_own_directory_for_another() {
+    if !can_run() {
+        return;
+    }
+    cov_mark::check!(mkdir_finds_the_directory_of_its_earlier_attempt);
+    let volume = Volume::new(2);
+    let mut client = volume.client();
+    let parent = client.mkdir(Gfid::ROOT, "parent").await.unwrap();
+    let subvolumes = client.connections.iter().map(|at| Arc::new(HalfMakes(Arc::clone(at))) as Arc<dyn Fops>).collect();
+    client.fops = Distribute::new("v-dht", subvolumes, Options::default());
+    client.ctx.takes_volfiles = true;
+    let made = client.mkdir(parent, "d").await.unwrap();
+    assert_eq!(volume.client().lookup(parent, "d").await.unwrap().stat.gfid, made);
+}

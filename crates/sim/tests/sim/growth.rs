@@ -93,7 +93,7 @@ fn a_new_mode_is_not_set_only_on_the_brick_that_the_file_leaves() {
 #[test]
 fn a_file_does_not_keep_the_pointer_of_an_interrupted_migration() {
     cov_mark::check!(pointer_of_an_interrupted_move_is_removed);
-    check([156, 158], "kill");
+    check([262], "kill");
 }
 
 #[test]

@@ -165,7 +165,7 @@ fn a_listed_directory_is_not_renamed_early_like_a_file() {
 #[test]
 fn a_parked_copy_of_a_removed_file_gets_no_name() {
     cov_mark::check!(parked_file_counts_as_removed);
-    check([645, 2961, 6_002_827]);
+    check([19_002_854, 19_003_912, 19_009_578]);
 }
 
 #[test]
@@ -189,8 +189,7 @@ fn a_sync_fails_if_a_removed_name_is_back_on_another_subvolume() {
 #[test]
 fn a_replaced_layer_brings_no_directory_back() {
     cov_mark::check!(replaced_layer_makes_no_directory);
-    check_like(1150, [183]);
-    check_like(2147, [49]);
+    check([19_005_880, 19_009_109]);
 }
 
 #[test]
@@ -202,7 +201,7 @@ fn an_rmdir_stops_when_its_mount_is_evicted() {
 #[test]
 fn a_change_takes_a_name_that_only_another_copy_has() {
     cov_mark::check!(victim_is_on_another_copy_only);
-    check([274, 315]);
+    check([20_000_031, 20_000_286]);
 }
 
 #[test]
@@ -256,7 +255,7 @@ fn a_rename_is_not_skipped_because_each_name_is_on_another_copy() {
 #[test]
 fn an_rmdir_that_waits_through_an_outage_does_not_go_on_without_its_lock() {
     cov_mark::check!(change_of_names_has_outlived_its_lock);
-    check([869, 1479, 145_749]);
+    check([145_749, 20_000_008, 20_000_012]);
 }
 
 #[test]
@@ -399,7 +398,7 @@ fn a_copy_that_cannot_be_listed_does_not_count_as_empty() {
 #[test]
 fn a_write_follows_a_file_whose_move_one_brick_has_missed() {
     cov_mark::check!(copy_that_has_missed_a_move_is_passed_over);
-    check([16_026_755]);
+    check_like(16_026_755, [399, 447]);
 }
 
 #[test]
@@ -436,7 +435,7 @@ fn a_name_is_not_made_on_another_set_while_an_absent_copy_may_have_it() {
 #[test]
 fn a_link_that_two_stale_copies_refuse_is_repeated_after_their_heal() {
     cov_mark::check!(change_that_stale_copies_refuse_waits_for_their_heal);
-    check([16_031_358]);
+    check([16_031_358, 20_000_024, 20_000_238]);
 }
 
 #[test]
@@ -449,12 +448,6 @@ fn a_replaced_file_is_not_shown_while_the_set_of_the_new_one_is_away() {
 fn rmdir_judges_the_directory_that_a_heal_has_put_under_its_name() {
     cov_mark::check!(change_is_planned_again_for_another_victim);
     check_like(18_006_719, [0, 30, 39]);
-}
-
-#[test]
-fn mkdir_does_not_take_its_own_directory_for_another() {
-    cov_mark::check!(mkdir_finds_the_directory_of_its_earlier_attempt);
-    check([18_025_049]);
 }
 
 #[test]
