@@ -20,7 +20,7 @@ pub(crate) struct Crew<'a> {
     cluster: &'a Cluster,
     plan: Plan,
     pub(crate) clock: Clock,
-    /// When all copies of a subvolume were without power.
+    /// When all good copies of a subvolume may have been without power.
     pub(crate) blackouts: Vec<Range<Seconds>>,
     folder: PathBuf,
     /// Each running worker, and the path of its ledger.

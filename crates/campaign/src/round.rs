@@ -54,8 +54,10 @@ pub(crate) fn play<'a>(cluster: &'a Cluster, plan: &Plan, resting: &mut Option<C
     }
     clock::sleep(CALM);
     let strikes = strike_pair(cluster, plan, crew.clock, &mut outcome);
-    for (Blow { event, .. }, strike) in plan.blows.iter().zip(&strikes) {
-        if event.has(Mark::CutsPower) && (event.harm == Harm::AllServers || plan.setup.layout.copies() == 1) {
+    for (Blow { event, aim }, strike) in plan.blows.iter().zip(&strikes) {
+        let is_other_empty = plan.blows.iter().any(|it| it.event.harm == Harm::Disk && it.aim.server != aim.server);
+        let takes_all_copies = event.harm == Harm::AllServers || plan.setup.layout.copies() == 1 || is_other_empty;
+        if event.has(Mark::CutsPower) && takes_all_copies {
             crew.blackouts.push(strike.from..strike.to);
         }
     }
