@@ -12,6 +12,8 @@ pub(crate) struct Strike {
     pub(crate) harm: Harm,
     /// See [`crate::event::Mark::Accuses`].
     pub(crate) accuses: bool,
+    /// See [`crate::event::Mark::Reconnects`].
+    pub(crate) reconnects: bool,
     pub(crate) aim: Aim,
     pub(crate) from: Seconds,
     pub(crate) to: Seconds,
@@ -67,6 +69,14 @@ impl Terms {
         {
             terms.excuse(Party::All, second.from);
         }
+        // "If one of two replicas is new or has restarted" in docs/failures.md.
+        let restarts = |strike: &Strike| strike.harm.is_of_one_server() || strike.harm == Harm::EachServer;
+        if let [first, second] = strikes
+            && setup.layout.copies() == 2
+            && (first.reconnects && restarts(second) || restarts(first) && second.reconnects)
+        {
+            terms.errors.push(Excuse { party: Party::Lockers, from: second.from, to: EVER });
+        }
         terms
     }
 
@@ -121,6 +131,7 @@ mod tests {
         let strike = |(harm, server), from| Strike {
             harm,
             accuses: false,
+            reconnects: false,
             aim: Aim { server, client: "a", span: 5.0, seed: 0 },
             from,
             to: from + 5.0,
