@@ -150,6 +150,20 @@ mod tests {
     }
 
     #[test]
+    fn new_keys_may_cost_a_lock_only_if_one_of_two_replicas_restarts() {
+        let excused = |layout, other| {
+            let aim = Aim { server: 0, client: "a", span: 5.0, seed: 0 };
+            let keys = Strike { harm: Harm::Nothing, accuses: false, reconnects: true, aim, from: 1.0, to: 5.0 };
+            let setup = Setup { layout, fs: FileSystem::Ext4, sharded: false, glusterfs: false, acl: false };
+            let terms = Terms::new(setup, &[keys, Strike { harm: other, reconnects: false, ..keys }], 8.0);
+            terms.errors.iter().any(|excuse| matches!(excuse.party, Party::Lockers | Party::All))
+        };
+        assert!(excused(Layout::Replica2, Harm::EachServer));
+        assert!(!excused(Layout::Replica2, Harm::Nothing));
+        assert!(!excused(Layout::Replica3, Harm::EachServer));
+    }
+
+    #[test]
     fn a_short_outage_of_the_network_excuses_no_error() {
         assert_eq!(errors_from(Layout::Replica3, [(Harm::Network, 0), (Harm::Nothing, 0)]), None);
     }
