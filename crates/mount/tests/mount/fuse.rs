@@ -23,6 +23,15 @@ fn soon(mut condition: impl FnMut() -> bool) -> bool {
 }
 
 #[test]
+fn a_new_mount_is_not_busy() {
+    for pause_us in (0..500).step_by(5) {
+        let Some(mount) = TestMount::new() else { return };
+        std::thread::sleep(Duration::from_micros(pause_us));
+        mount.try_unmount().unwrap();
+    }
+}
+
+#[test]
 fn a_file_is_written_and_read_back() {
     let Some(mount) = TestMount::new() else { return };
     let path = mount.path("file");

@@ -74,6 +74,13 @@ impl TestMount {
         self.runtime.as_ref().map_or(0, |(_, running)| running.bridge().known_inodes())
     }
 
+    /// Unmounts, unless the mount is busy.
+    pub(crate) fn try_unmount(mut self) -> std::io::Result<()> {
+        self.mounted.unmount(false)?;
+        self.runtime.take().into_iter().for_each(|(runtime, running)| runtime.block_on(running.ended()).unwrap());
+        Ok(())
+    }
+
     /// Unmounts and waits for the session's end.
     pub(crate) fn unmount(mut self) {
         self.end();
