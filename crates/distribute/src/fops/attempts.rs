@@ -6,9 +6,9 @@ use mortar_types::Failure;
 
 use crate::steps::own_requests::has_other_layout;
 
-/// Each retry means another client succeeded; only heavy contention on the same names gets this far. Then the operation
-/// fails.
-const ATTEMPTS_MAX: u32 = 64;
+/// These attempts take 11 s, which is time for a heal if copies differ in a layout or a name. Otherwise each retry means
+/// that another client has succeeded.
+const ATTEMPTS_MAX: u32 = 150;
 
 /// From this attempt on, the operation waits first, longer each time, so that clients do not all retry at once.
 const PATIENT_FROM: u32 = 4;
@@ -16,9 +16,6 @@ const PATIENCE: Duration = Duration::from_millis(1);
 
 /// The most attempts to make a name whose directory seems gone, or whose subvolume is full.
 const NEW_NAME_ATTEMPTS_MAX: u32 = 3;
-
-/// The most attempts while copies differ in their layout: 11 s, which is time for a heal.
-const LAYOUT_ATTEMPTS_MAX: u32 = 150;
 
 /// Counts the attempts of an operation that can lose races with other clients.
 #[derive(Default)]
@@ -45,7 +42,7 @@ impl Attempts {
     /// As [`Self::next`], for a new name after the failure `last`. Only a changing layout is waited for: its copies
     /// refuse every name until the slowest one has it.
     pub(crate) async fn next_for_name(&mut self, last: &Failure) -> Option<usize> {
-        let most = if has_other_layout(last) { LAYOUT_ATTEMPTS_MAX } else { NEW_NAME_ATTEMPTS_MAX };
+        let most = if has_other_layout(last) { ATTEMPTS_MAX } else { NEW_NAME_ATTEMPTS_MAX };
         self.next_of(most).await.map(|attempt| attempt as usize)
     }
 }
@@ -66,6 +63,6 @@ mod tests {
             more += 1;
         }
         assert_eq!(more, ATTEMPTS_MAX - PATIENT_FROM);
-        assert!(begun.elapsed() > Duration::from_secs(1) && begun.elapsed() < Duration::from_secs(5));
+        assert!(begun.elapsed() > Duration::from_secs(10) && begun.elapsed() < Duration::from_secs(12));
     }
 }
