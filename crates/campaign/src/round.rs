@@ -120,8 +120,7 @@ fn strike_pair(cluster: &Cluster, plan: &Plan, clock: Clock, outcome: &mut Outco
         let result = (event.run)(&Stage { cluster, aim, struck });
         let to = clock.now();
         cluster.note(&format!("{} ends at {to:.3} s", event.name));
-        let (accuses, reconnects) = (event.has(Mark::Accuses), event.has(Mark::Reconnects));
-        (event.name, result, Strike { harm: event.harm, accuses, reconnects, aim, from, to })
+        (event.name, result, Strike { harm: event.harm, accuses: event.has(Mark::Accuses), aim, from, to })
     };
     let (struck, news) = mpsc::channel();
     let results = std::thread::scope(|scope| {

@@ -244,6 +244,9 @@ pub const LOCK_DELEGATED: &str = "mortar.lock-delegated";
 pub const LOCK_RECLAIM: &str = "mortar.lock-reclaim";
 /// Beside [`LOCK_RECLAIM`]: the client was in touch with the brick's previous process until that ended.
 pub const LOCK_SAW_RESTART: &str = "mortar.lock-saw-restart";
+/// On an LK that undoes the owner's last grant, which had the same range: the request has failed on another brick, so
+/// nobody has used the lock, and it is in no reclaim's way. The value is 1 for a write lock and 0 for a read lock.
+pub const LOCK_UNUSED: &str = "mortar.lock-unused";
 /// On an LK that waits: as fcntl(2) on Linux, the owner keeps its locks meanwhile, and a deadlock fails with EDEADLK.
 /// The value is the time at which the wait began, in nanoseconds.
 pub const LOCK_KEEPS: &str = "mortar.lock-keeps";

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mortar_logic::distribute::linkto::{self, Phase};
-use mortar_logic::locks::{Grounds, Holder, LockWait, MountId, OnConflict, Posixlk, is_deadlock};
+use mortar_logic::locks::{Grounds, Holder, LockWait, Mode, MountId, OnConflict, Posixlk, is_deadlock};
 use mortar_types::fop::{AckReply, Flock, Fstat, Lk, LkReply, LockCmd, LockType};
 use mortar_types::{ClientId, Context, Dict, Errno, Gfid, LkOwner, Outcome, Pid, Reply, Value, keys};
 use parking_lot::Mutex;
@@ -125,6 +125,10 @@ impl Locks {
         let mut flock = Flock { kind, owner: ctx.lk_owner.clone(), ..flock };
         let request = Posixlk { gfid, caller: caller(ctx), fd, flock: flock.clone() };
         let number = |key| xdata.as_ref().and_then(|xdata| xdata.get_u64(key));
+        if let Some(is_write) = number(keys::LOCK_UNUSED) {
+            let mode = if is_write == 0 { Mode::Shared } else { Mode::Exclusive };
+            self.shard(gfid).lock().table.withdraw_unused(&request, mode);
+        }
         match cmd {
             LockCmd::Set | LockCmd::SetWait if kind == LockType::Unlock => {
                 self.ask(gfid, |table, ticket, now| {

@@ -21,7 +21,7 @@ pub(crate) static EVENTS: &[Event] = {
     use Harm::{AllServers, ClientLink, Disk, EachServer, Mount, Network, Nothing, Server};
     use Mark::{
         Accuses, AddsCopy, CutsPower, HarmsOlderPieces, Moves, NeedsBackup, NeedsMover, NeedsOlder, NeedsReplicas,
-        NeedsTwoSets, Reconnects,
+        NeedsTwoSets,
     };
     &[
         row("kill-brick", Server, &[], crashes::brick, "A server's bricks are killed, and its daemon starts them again"),
@@ -48,7 +48,7 @@ pub(crate) static EVENTS: &[Event] = {
         row("restart-in-turn", EachServer, &[], maintenance::restart_in_turn, "Each server restarts when the last one is healed"),
         row("upgrade", EachServer, &[NeedsOlder], maintenance::upgrade, "The servers are upgraded from --older"),
         row("heal", Nothing, &[NeedsReplicas], maintenance::full_heal, "A full heal"),
-        row("new-keys", Nothing, &[Reconnects], maintenance::new_keys, "All hosts get new keys"),
+        row("new-keys", Nothing, &[], maintenance::new_keys, "All hosts get new keys"),
         row("grow", Nothing, &[Moves], bricks::grow, "A replica set is added, and the volume is rebalanced"),
         row("shrink", Nothing, &[Moves, NeedsTwoSets], bricks::shrink, "A replica set is emptied and removed, often just after a new one has come"),
         row("exchange-disk", Disk, &[NeedsReplicas], bricks::exchange, "A brick starts empty after reset-brick"),
@@ -128,8 +128,6 @@ pub(crate) enum Mark {
     NeedsTwoSets,
     /// It reaches the bricks one after the other, so a change may succeed on one copy and leave the other behind.
     Accuses,
-    /// Each mount makes its connections anew.
-    Reconnects,
     /// The servers begin with the older program.
     NeedsOlder,
     /// The older program's bricks cannot keep sharded files right through it.

@@ -12,8 +12,6 @@ pub(crate) struct Strike {
     pub(crate) harm: Harm,
     /// See [`crate::event::Mark::Accuses`].
     pub(crate) accuses: bool,
-    /// See [`crate::event::Mark::Reconnects`].
-    pub(crate) reconnects: bool,
     pub(crate) aim: Aim,
     pub(crate) from: Seconds,
     pub(crate) to: Seconds,
@@ -69,14 +67,6 @@ impl Terms {
         {
             terms.excuse(Party::All, second.from);
         }
-        // "If one of two replicas is new or has restarted" in docs/failures.md.
-        let restarts = |strike: &Strike| strike.harm.is_of_one_server() || strike.harm == Harm::EachServer;
-        if let [first, second] = strikes
-            && setup.layout.copies() == 2
-            && (first.reconnects && restarts(second) || restarts(first) && second.reconnects)
-        {
-            terms.errors.push(Excuse { party: Party::Lockers, from: second.from, to: EVER });
-        }
         terms
     }
 
@@ -131,7 +121,6 @@ mod tests {
         let strike = |(harm, server), from| Strike {
             harm,
             accuses: false,
-            reconnects: false,
             aim: Aim { server, client: "a", span: 5.0, seed: 0 },
             from,
             to: from + 5.0,
@@ -147,20 +136,6 @@ mod tests {
         assert_eq!(errors_from(Layout::Witness, [(Harm::Server, 0), (Harm::Disk, 0)]), None);
         assert_eq!(errors_from(Layout::Witness, [(Harm::Server, 0), (Harm::Server, 1)]), Some(20.0));
         assert_eq!(errors_from(Layout::Distribute, [(Harm::Server, 0), (Harm::Nothing, 0)]), Some(10.0));
-    }
-
-    #[test]
-    fn new_keys_may_cost_a_lock_only_if_one_of_two_replicas_restarts() {
-        let excused = |layout, other| {
-            let aim = Aim { server: 0, client: "a", span: 5.0, seed: 0 };
-            let keys = Strike { harm: Harm::Nothing, accuses: false, reconnects: true, aim, from: 1.0, to: 5.0 };
-            let setup = Setup { layout, fs: FileSystem::Ext4, sharded: false, glusterfs: false, acl: false };
-            let terms = Terms::new(setup, &[keys, Strike { harm: other, reconnects: false, ..keys }], 8.0);
-            terms.errors.iter().any(|excuse| matches!(excuse.party, Party::Lockers | Party::All))
-        };
-        assert!(excused(Layout::Replica2, Harm::EachServer));
-        assert!(!excused(Layout::Replica2, Harm::Nothing));
-        assert!(!excused(Layout::Replica3, Harm::EachServer));
     }
 
     #[test]

@@ -1,6 +1,9 @@
 //! POSIX locks that have ended with their connection or with the brick's process, and whether their owners may reclaim them.
 //!
 //! A lapsed lock holds nobody up. It is remembered only to tell its owner whether a conflicting lock was granted since.
+//!
+//! A grant is *tentative* at first, because its request may still fail on another brick. Invariant: a tentative grant is
+//! held, so it keeps reclaims out by itself. It is noted when it ends, unless its holder has withdrawn it as unused.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -9,12 +12,14 @@ use mortar_types::{Errno, Gfid, LkOwner};
 use xxhash_rust::xxh64::xxh64;
 
 use super::posix::PosixLock;
-use super::{Mode, Range};
+use super::{Holder, Mode, Range};
 
 /// How long after its start a brick gives back the locks of its previous process. Two replicas wait a minute for each other.
 const RECLAIMS_FOR: Duration = Duration::from_secs(90);
 /// Limits each of the two memories. A lock that is forgotten cannot be reclaimed.
 const REMEMBERED_MAX: usize = 16_384;
+/// How many grants on one file can be tentative. Each event on the file looks at them all.
+const TENTATIVE_MAX: usize = 16;
 
 /// Identifies a mount, with the same number on all of its connections and for all processes of a brick.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -63,11 +68,13 @@ pub(super) struct Lapsed {
     count: usize,
     /// The hull of all new locks since the brick's start. `None` once the previous process's locks are given up.
     since_start: Option<HashMap<(Gfid, Mode), Range>>,
+    /// Each holder's last grant.
+    tentative: HashMap<Gfid, Vec<PosixLock>>,
 }
 
 impl Lapsed {
     pub(super) fn new() -> Self {
-        Self { locks: HashMap::new(), count: 0, since_start: Some(HashMap::new()) }
+        Self { locks: HashMap::new(), count: 0, since_start: Some(HashMap::new()), tentative: HashMap::new() }
     }
 
     /// Remembers the locks of a connection that ends.
@@ -88,14 +95,46 @@ impl Lapsed {
         }
     }
 
-    /// Notes a new lock. `now`: the time since the brick's start.
-    pub(super) fn granted(&mut self, gfid: Gfid, mount: Option<MountId>, lock: &PosixLock, now: Duration) {
+    /// Takes a new lock as tentative. `now`: the time since the brick's start.
+    pub(super) fn granted(&mut self, gfid: Gfid, lock: &PosixLock, now: Duration) {
         self.since_start.take_if(|hulls| now > RECLAIMS_FOR || hulls.len() >= REMEMBERED_MAX);
+        self.confirm(gfid, |earlier| earlier.caller.holder == lock.caller.holder);
+        self.replace_own(gfid, lock.mount, lock);
+        if self.since_start.is_some() || self.locks.contains_key(&gfid) {
+            match self.tentative.entry(gfid).or_default() {
+                grants if grants.len() < TENTATIVE_MAX => grants.push(lock.clone()),
+                _ => self.note(gfid, lock),
+            }
+        }
+    }
+
+    /// Notes for good the tentative grants on the file that `is_due` picks.
+    pub(super) fn confirm(&mut self, gfid: Gfid, is_due: impl Fn(&PosixLock) -> bool) {
+        for lock in self.take_tentative(gfid, is_due) {
+            self.note(gfid, &lock);
+        }
+    }
+
+    /// Forgets the holder's tentative grant, if it is exactly this one.
+    pub(super) fn withdraw(&mut self, gfid: Gfid, holder: &Holder, range: Range, mode: Mode) {
+        self.take_tentative(gfid, |lock| (&lock.caller.holder, lock.range, lock.mode) == (holder, range, mode));
+    }
+
+    fn take_tentative(&mut self, gfid: Gfid, picks: impl Fn(&PosixLock) -> bool) -> Vec<PosixLock> {
+        let Some(grants) = self.tentative.get_mut(&gfid) else { return Vec::new() };
+        let picked = grants.extract_if(.., |lock| picks(lock)).collect();
+        if grants.is_empty() {
+            self.tentative.remove(&gfid);
+        }
+        picked
+    }
+
+    fn note(&mut self, gfid: Gfid, lock: &PosixLock) {
         if let Some(hulls) = &mut self.since_start {
             let hull = hulls.entry((gfid, lock.mode)).or_insert(lock.range);
             *hull = hull.hull(&lock.range);
         }
-        self.supersede(gfid, mount, lock);
+        self.take_from_others(gfid, lock.mount, lock);
     }
 
     /// Whether the owner may have its lock back: EAGAIN if another one has had it, ENOLCK if that is not known.
@@ -140,27 +179,41 @@ impl Lapsed {
         self.of(gfid).any(|lapsed| !lapsed.is_taken && Some(lapsed.mount) != mount && lapsed.conflicts(mount, lock))
     }
 
-    /// The mounts whose lapsed locks on the file have had another owner.
+    /// The mounts whose lapsed locks on the file may have had another owner.
     pub(super) fn losers(&self, gfid: Gfid) -> impl Iterator<Item = MountId> {
-        self.of(gfid).filter(|lapsed| lapsed.is_taken).map(|lapsed| lapsed.mount)
+        let tentative = self.tentative.get(&gfid).map_or(&[][..], Vec::as_slice);
+        self.of(gfid)
+            .filter(|lapsed| lapsed.is_taken || tentative.iter().any(|lock| lapsed.conflicts(lock.mount, lock)))
+            .map(|lapsed| lapsed.mount)
     }
 
     fn of(&self, gfid: Gfid) -> impl Iterator<Item = &LapsedLock> {
         self.locks.get(&gfid).into_iter().flatten()
     }
 
-    /// A granted lock replaces its owner's lapsed ones, and takes those of others that it conflicts with.
+    /// A reclaimed lock replaces its owner's lapsed ones, and takes those of others that it conflicts with.
     pub(super) fn supersede(&mut self, gfid: Gfid, mount: Option<MountId>, lock: &PosixLock) {
+        self.replace_own(gfid, mount, lock);
+        self.take_from_others(gfid, mount, lock);
+    }
+
+    fn replace_own(&mut self, gfid: Gfid, mount: Option<MountId>, lock: &PosixLock) {
         let mut left = Vec::new();
         for lapsed in self.locks.remove(&gfid).unwrap_or_default() {
             if lapsed.is_of(mount, lock) {
                 left.extend(lapsed.range.without(&lock.range).map(|range| LapsedLock { range, ..lapsed.clone() }));
             } else {
-                left.push(LapsedLock { is_taken: lapsed.is_taken || lapsed.conflicts(mount, lock), ..lapsed });
+                left.push(lapsed);
             }
         }
         if !left.is_empty() {
             self.locks.insert(gfid, left);
+        }
+    }
+
+    fn take_from_others(&mut self, gfid: Gfid, mount: Option<MountId>, lock: &PosixLock) {
+        for lapsed in self.locks.get_mut(&gfid).into_iter().flatten() {
+            lapsed.is_taken |= lapsed.conflicts(mount, lock);
         }
     }
 }

@@ -83,11 +83,16 @@ impl PosixLocks {
         self.granted.iter().find(|lock| lock.conflicts(asked))
     }
 
+    /// Whether the lock's holder has all of it.
+    pub(super) fn holds(&self, lock: &PosixLock) -> bool {
+        let own = self.granted.iter().filter(|held| held.caller.holder == lock.caller.holder);
+        lock.is_covered_by(own.map(|held| (held.range, held.mode)))
+    }
+
     /// Returns whether the holder has the lock already. If so, it belongs to the lock's fd from now on.
     pub(super) fn rebind(&mut self, lock: &PosixLock) -> bool {
         let is_part = |held: &PosixLock| held.caller.holder == lock.caller.holder && held.range.overlaps(&lock.range);
-        let is_held =
-            lock.is_covered_by(self.granted.iter().filter(|held| is_part(held)).map(|held| (held.range, held.mode)));
+        let is_held = self.holds(lock);
         self.granted.iter_mut().filter(|held| is_held && is_part(held)).for_each(|held| held.fd = lock.fd);
         is_held
     }

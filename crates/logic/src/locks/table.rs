@@ -212,6 +212,13 @@ impl LockTable {
         actions
     }
 
+    /// To be called before a request with [`keys::LOCK_UNUSED`] is handled. `mode`: that of the grant which it undoes.
+    pub fn withdraw_unused(&mut self, request: &Posixlk, mode: Mode) {
+        if let Ok(range) = Range::of_posix(request.flock.start, request.flock.len) {
+            self.lapsed.withdraw(request.gfid, &request.caller.holder, range, mode);
+        }
+    }
+
     /// A request with [`keys::LOCK_RECLAIM`].
     pub fn handle_reclaim(
         &mut self,
@@ -454,9 +461,10 @@ impl LockTable {
     ) {
         let inode = self.inodes.entry(gfid).or_default();
         event(inode, &mut EventScope { config: &self.config, now, gfid, actions });
+        self.lapsed.confirm(gfid, |lock| !inode.posix.holds(lock));
         for lock in inode.posix.granted.iter_mut().filter(|lock| lock.is_new) {
             lock.is_new = false;
-            self.lapsed.granted(gfid, self.mounts.get(&lock.caller.holder.client).copied(), lock, now);
+            self.lapsed.granted(gfid, lock, now);
         }
         if cfg!(debug_assertions) {
             inode.assert_invariants();

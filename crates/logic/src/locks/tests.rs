@@ -483,6 +483,36 @@ fn a_lock_is_reclaimed_unless_a_conflicting_one_has_come_and_gone() {
 }
 
 #[test]
+fn only_the_grant_that_is_withdrawn_as_unused_is_out_of_a_reclaims_way() {
+    use LockType::{Read, Unlock, Write};
+    let cases: [(&[_], _, _); 6] = [
+        (&[(Write, 10)], (Mode::Exclusive, 10), true),
+        (&[(Read, 10)], (Mode::Shared, 10), true),
+        (&[(Write, 10)], (Mode::Shared, 10), false),
+        (&[(Write, 10)], (Mode::Exclusive, 5), false),
+        (&[(Read, 10), (Write, 10)], (Mode::Exclusive, 10), false),
+        (&[(Write, 10), (Unlock, 1)], (Mode::Exclusive, 10), false),
+    ];
+    for has_restarted in [false, true] {
+        for (requests, (unused, len), is_kept) in cases {
+            let mut lab = Lab::new();
+            if !has_restarted {
+                lab.lock_and_leave(1, 1, flock(Write, 0, 10));
+            }
+            let request = |kind, len| Posixlk { caller: caller(2, 2), ..posix(2, flock(kind, 0, len)) };
+            for (kind, len) in requests {
+                lab.table.handle_posixlk(request(*kind, *len), OnConflict::Fail, Ticket(0), lab.now);
+            }
+            assert_eq!(lab.table.absent_losers(FILE).count(), usize::from(!has_restarted));
+            assert_eq!(lab.reclaim(Write, has_restarted), deny(0, Errno::EAGAIN));
+            lab.table.withdraw_unused(&request(Unlock, len), unused);
+            lab.table.handle_posixlk(request(Unlock, 10), OnConflict::Fail, Ticket(0), lab.now);
+            assert_eq!(lab.reclaim(Write, has_restarted) == grant(0), is_kept, "{requests:?}");
+        }
+    }
+}
+
+#[test]
 fn a_brick_does_not_vouch_for_a_time_that_it_knows_nothing_of() {
     let mut lab = Lab::new();
     assert_eq!(lab.reclaim(LockType::Write, false), deny(0, Errno::ENOLCK));

@@ -27,6 +27,11 @@ pub enum Ownership {
 }
 
 impl ReclaimAnswers {
+    /// Whether some bricks vouch for the lock and others have given it away.
+    pub fn is_disputed(self) -> bool {
+        !self.vouching.is_empty() && !self.taken.is_empty()
+    }
+
     pub fn judge(self, quorum: Quorum, children: usize) -> Ownership {
         // Where the bricks that gave the lock away are enough for another owner, only a brick that this client has used
         // all the time shows that they were not used alone.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use mortar_logic::locks::Range;
 use mortar_logic::replicate::reclaim::{Ownership, ReclaimAnswers};
 use mortar_types::fop::{AckReply, Flock, Flush, Getxattr, Lk, LkReply, LockCmd, LockType};
-use mortar_types::{ChildSet, Context, Errno, Outcome, Remarks, Reply, SubvolId, SubvolMap, keys};
+use mortar_types::{ChildSet, Context, Dict, Errno, Outcome, Remarks, Reply, SubvolId, SubvolMap, Value, keys};
 
 use crate::Scheme;
 use crate::all_children::{Replies, first_success};
@@ -21,6 +21,9 @@ use crate::locks::kept::KeptLocks;
 /// The pauses after which a child is asked again that refuses what the first one has granted. The last owner's unlock
 /// goes to all children at once, and is usually on its way.
 const UNLOCK_ARRIVES_MS: [u64; 4] = [0, 1, 8, 64];
+/// The pauses after which a disputed lock is reclaimed again before it counts as lost. A child may have granted it to a
+/// request that fails on the others, and that is undone after [`UNLOCK_ARRIVES_MS`].
+const UNDO_ARRIVES_MS: [u64; 5] = [8, 32, 64, 128, 256];
 /// How long a request waits at another child than the first one before it begins again.
 const REQUEUED_AFTER: Duration = Duration::from_secs(1);
 /// How long a lock that one child has granted to another owner stays undecided because of a child that is away. Until then
@@ -206,23 +209,23 @@ impl<S: Scheme> PosixCall<'_, S> {
     async fn undo(&self, taken: ChildSet) {
         let Some(asked) = range_of(&self.request.flock) else { return };
         let held = self.ctx.held.as_deref().unwrap_or_default();
-        for flock in held {
-            if let Some(range) = range_of(flock).filter(|range| range.overlaps(&asked)) {
-                // The owner may have released the rest meanwhile.
-                let part = Range { start: range.start.max(asked.start), end: range.end.min(asked.end) };
-                self.set_at(taken, flock.kind, &Flock { start: part.start, len: part.flock_len(), ..flock.clone() })
-                    .await;
-            }
-        }
+        let restored = held.iter().filter_map(|flock| {
+            let range = range_of(flock).filter(|range| range.overlaps(&asked))?;
+            // The owner may have released the rest meanwhile.
+            Some((Range { start: range.start.max(asked.start), end: range.end.min(asked.end) }, flock.kind, flock))
+        });
         let unheld = asked.without_all(held.iter().filter_map(range_of));
-        for range in unheld {
-            let flock = Flock { start: range.start, len: range.flock_len(), ..self.request.flock.clone() };
-            self.set_at(taken, LockType::Unlock, &flock).await;
+        let unlocked = unheld.into_iter().map(|range| (range, LockType::Unlock, &self.request.flock));
+        for (range, kind, flock) in restored.chain(unlocked).collect::<Vec<_>>() {
+            let is_write = Value::Uint((self.request.kind == LockType::Write).into());
+            let xdata = (range == asked).then(|| Dict::new().with(keys::LOCK_UNUSED, is_write));
+            let flock = Flock { kind, start: range.start, len: range.flock_len(), ..flock.clone() };
+            self.send(Lk { cmd: LockCmd::Set, kind, flock, xdata, ..*self.request }, taken).await;
         }
     }
 
-    /// Answers [`keys::LOCK_RECLAIM`]. A lock that is kept is then taken on the children that lack it.
-    async fn reclaim(&self) -> Outcome<Reply> {
+    /// Asks all children whether they vouch for the lock.
+    async fn ask_to_vouch(&self) -> Outcome<(Replies, ReclaimAnswers)> {
         let children = &self.locks.children;
         let mut replies = self.send(self.request.clone(), children.up_quorum()?).await;
         while children.are_awaited(away(&replies)) {
@@ -238,6 +241,20 @@ impl<S: Scheme> PosixCall<'_, S> {
             new: saying(Errno::ENOLCK).or(super::gone(&replies)).filter(|id| children.get(id).abilities().was_filling),
             unbroken: self.ctx.locked_at.map_or(ChildSet::NONE, |moment| children.up_since(moment)),
         };
+        Ok((replies, answers))
+    }
+
+    /// Answers [`keys::LOCK_RECLAIM`]. A lock that is kept is then taken on the children that lack it.
+    async fn reclaim(&self) -> Outcome<Reply> {
+        let children = &self.locks.children;
+        let (mut replies, mut answers) = self.ask_to_vouch().await?;
+        for pause_ms in UNDO_ARRIVES_MS {
+            if !answers.is_disputed() || answers.judge(children.quorum, children.len()) != Ownership::Lost {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            (replies, answers) = self.ask_to_vouch().await?;
+        }
         let may_return =
             |id| children.is_up(id) || children.went_down(id).is_some_and(|at| at.elapsed() < DISPUTED_FOR);
         match answers.judge(children.quorum, children.len()) {

@@ -97,6 +97,29 @@ async fn a_lock_outlives_restarts_in_turn_while_another_host_waits_for_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_request_that_only_a_restarted_brick_has_granted_does_not_cost_the_owner_its_lock() {
+    // The other host asks the first brick again each second.
+    for back_after_ms in (1000..2200).step_by(40) {
+        let (bricks, one, two) = volume(2).await;
+        one.lock().await.unwrap();
+        let waiting = tokio::spawn(async move { two.lk(LockCmd::SetWait, LockType::Write).await });
+        for brick in &bricks {
+            brick.set_plan(|call| match call.request.xdata() {
+                Some(xdata) if xdata.contains(keys::LOCK_RECLAIM) => Fault::Fail(Errno::ENOTCONN),
+                _ => Fault::None,
+            });
+        }
+        restart(&bricks[..1]).await;
+        tokio::time::sleep(Duration::from_millis(back_after_ms)).await;
+        bricks.iter().for_each(|brick| brick.clear_plan());
+        assert_eq!(one.write().await, Ok(()), "after {back_after_ms} ms");
+        assert!(!waiting.is_finished());
+        one.unlock().await;
+        assert_eq!(waiting.await.unwrap(), Ok(()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_brick_gets_a_lock_that_was_granted_without_it_once_it_has_the_file() {
     for is_away in [true, false] {
         let (bricks, one, two) = volume(2).await;
