@@ -129,8 +129,17 @@ impl Actor {
             } else if let Ok(reply) = self.fops.fop(&self.ctx(), Open { gfid, flags: O_RDWR, xdata: None }).await {
                 self.sync(gfid, Fsync { gfid, fd: reply.fd, datasync: 0, xdata: None }.into()).await;
                 self.release(gfid, reply.fd).await;
+            } else if self.has_refused_change(gfid).await {
+                cov_mark::hit!(removed_file_reports_its_refused_change);
+                self.stage.history.failed(&self.name, self.place(gfid));
             }
         }
+    }
+
+    /// Whether the mount still has to report a disk's error for a file that can no longer be opened.
+    async fn has_refused_change(&self, gfid: Gfid) -> bool {
+        let sync = Fsync { gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata: None };
+        self.fops.fop(&self.ctx(), sync).await.is_err_and(|failure| matches!(failure.errno, Errno::ENOSPC | Errno::EIO))
     }
 
     /// fsync(2) of a directory.
