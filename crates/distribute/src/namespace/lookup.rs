@@ -198,13 +198,18 @@ impl Lookups {
         let (begun, generation) = (Instant::now(), self.members.generation());
         let replies = look_everywhere(ctx, &set, request, known).await;
         let replies = self.adopt(ctx, request, dir, replies).await;
-        let replies = former_names::without_former_names(ctx, &set, (request.parent, &request.name), replies).await;
+        let mut replies = former_names::without_former_names(ctx, &set, (request.parent, &request.name), replies).await;
         let is_shared = |home| {
             replaced::left_at(&replies, (request.parent, &request.name)).is_some()
                 || rivals::hidden_file(&replies, home).is_some()
         };
         if hashed.is_some_and(is_shared) {
             return self.tidy(ctx, request, dir).await;
+        }
+        // The layout was read while the hashed subvolume was away, so there is no lock for a repair.
+        if let Some(at) = replaced::left_at(&replies, (request.parent, &request.name)) {
+            cov_mark::hit!(replaced_file_is_hidden_without_a_hashed_subvolume);
+            replaced::hide_one(&mut replies, at);
         }
         if replaced::may_be_replaced(&replies, hashed, (request.parent, &request.name)) {
             cov_mark::hit!(file_that_may_be_replaced_waits_for_the_hashed_subvolume);
@@ -292,16 +297,15 @@ impl Lookups {
         let replies = look_everywhere(ctx, set, request, None).await;
         let mut replies = former_names::without_former_names(ctx, set, (request.parent, &request.name), replies).await;
         if let Some(at) = replaced::left_at(&replies, (parent, name)) {
-            if replaced::may_be_undone(replies[at.1].as_ref()) {
-                cov_mark::hit!(replaced_file_stays_until_a_quorum_has_the_new_one);
-                (held, replies[at.1]) = (None, Some(Err(Errno::ENOENT.into())));
-            } else if held.is_some()
+            if held.is_some()
+                && !replaced::may_be_undone(replies[at.1].as_ref())
                 && Box::pin(interrupted::remove_replaced(&root, dir, name, &replies, at)).await.is_ok()
             {
                 replies = look_everywhere(ctx, set, request, None).await;
             } else {
                 // The link file with the proof must stay as it is.
-                (held, replies[at.0]) = (None, Some(Err(Errno::ENOENT.into())));
+                held = None;
+                replaced::hide_one(&mut replies, at);
             }
         }
         if let Some((at, stat)) = rivals::hidden_file(&replies, hashed).filter(|_| held.is_some()) {

@@ -79,6 +79,17 @@ pub(crate) fn left_at(replies: &Replies<LookupReply>, place: (Gfid, &Bytes)) -> 
     proven.next().filter(|first| proven.all(|other| other == *first))
 }
 
+/// Leaves one of the two files that [`left_at`] has found: the new one, unless a heal may take its name back.
+pub(crate) fn hide_one(replies: &mut Replies<LookupReply>, (replaced_at, renamed_at): (SubvolId, SubvolId)) {
+    let hidden = if may_be_undone(replies[renamed_at].as_ref()) {
+        cov_mark::hit!(replaced_file_stays_until_a_quorum_has_the_new_one);
+        renamed_at
+    } else {
+        replaced_at
+    };
+    replies[hidden] = Some(Err(Errno::ENOENT.into()));
+}
+
 /// Whether a rename may have replaced the file that was found, and the subvolume that could tell is away. That is the name's
 /// hashed one, `home`, or any if the layout lacks that part.
 pub(crate) fn may_be_replaced(replies: &Replies<LookupReply>, home: Option<SubvolId>, place: (Gfid, &Bytes)) -> bool {

@@ -445,6 +445,18 @@ fn a_replaced_file_is_not_shown_while_the_set_of_the_new_one_is_away() {
 }
 
 #[test]
+fn a_replaced_file_is_not_shown_if_the_set_of_the_new_one_returns_during_the_lookup() {
+    cov_mark::check!(replaced_file_is_hidden_without_a_hashed_subvolume);
+    check([21_039_508]);
+}
+
+#[test]
+fn a_refused_write_counts_as_reported_though_its_file_is_removed() {
+    cov_mark::check!(removed_file_reports_its_refused_change);
+    check([21_036_718]);
+}
+
+#[test]
 fn rmdir_judges_the_directory_that_a_heal_has_put_under_its_name() {
     cov_mark::check!(change_is_planned_again_for_another_victim);
     check_like(18_006_719, [0, 30, 39]);
