@@ -311,10 +311,16 @@ impl Fops for Replicate {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         // The EIO of a sync may report a loss, which no repeat must hide.
         let is_sync = matches!(request, Request::Fsync(_) | Request::Fsyncdir(_));
-        let before = self.children.attendance();
-        self.perform(ctx, request)
-            .await
-            .map_err(|failure| if is_sync { failure } else { self.children.explain(failure, before) })
+        let lists = matches!(request, Request::Opendir(_) | Request::Readdir(_) | Request::Readdirp(_));
+        let (before, listers) = (self.children.attendance(), lists.then(|| self.children.up()));
+        self.perform(ctx, request).await.map_err(|failure| match failure.errno {
+            _ if is_sync => failure,
+            // The lost child may have been the only one with the directory, which the layer above would list as empty.
+            Errno::ENOENT | Errno::ESTALE if listers.is_some_and(|listers| self.children.is_any_down(listers)) => {
+                Errno::ENOTCONN.into()
+            }
+            _ => self.children.explain(failure, before),
+        })
     }
 
     fn subscribe(&self, sink: Arc<dyn UpcallSink>) {

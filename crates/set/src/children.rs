@@ -153,6 +153,11 @@ impl Children {
         before.0.is_none() || before.0 != self.attendance().0
     }
 
+    /// Whether one of `members` is down. A connection may know of its end before this layer does.
+    pub fn is_any_down(&self, members: ChildSet) -> bool {
+        members.iter().any(|id| !self.is_up(id) || !self.get(id).is_up())
+    }
+
     /// Marks an EIO that a child which was away might have avoided ([`Failure::lacks_a_copy`]).
     pub fn explain(&self, mut failure: Failure, before: Attendance) -> Failure {
         if failure.errno == Errno::EIO && self.was_any_away(before) {
