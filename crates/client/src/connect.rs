@@ -189,7 +189,7 @@ async fn set_volume(
     let since = dict.get_u64(keys::EVICTIONS).filter(|_| promises);
     let abilities = Abilities {
         compounds: dict.get_i64(keys::COMPOUNDS) == Some(keys::COMPOUNDS_VERSION),
-        leads: dict.get_i64(keys::LEADS) == Some(1),
+        leads: has_safe_lead(&dict),
         promises,
         was_filling: dict.contains(keys::FILLING),
         disk_session: dict.get_str(keys::DISK_SESSION).map(DiskSession::named),
@@ -210,6 +210,11 @@ async fn set_volume(
         since,
         place,
     })
+}
+
+/// Whether changes may go to the lead of the brick that has sent this reply to SETVOLUME.
+fn has_safe_lead(reply: &Dict) -> bool {
+    [keys::LEADS, keys::LEAD_ASKS_FIRST].into_iter().all(|key| reply.get_i64(key) == Some(1))
 }
 
 /// SETVOLUME's dict (`client-handshake.c: client_setvolume`): what bricks look at or show.
@@ -334,4 +339,16 @@ impl Events for Silent {
     fn callback(&self, _procedure: Procedure, _body: Bytes) {}
 
     fn closed(&self, _reason: &rpc::CloseReason) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lead_of_an_older_brick_is_not_used() {
+        let older = Dict::new().with(keys::LEADS, Value::Int(1));
+        assert!(!has_safe_lead(&older));
+        assert!(has_safe_lead(&older.with(keys::LEAD_ASKS_FIRST, Value::Int(1))));
+    }
 }

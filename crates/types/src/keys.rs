@@ -160,6 +160,8 @@ pub const TRACES: &str = "mortar.traces";
 pub const TRACE: &str = "mortar.trace";
 /// Our own brick's SETVOLUME reply: 1 when it takes [`LEAD`].
 pub const LEADS: &str = "mortar.leads";
+/// Beside [`LEADS`]: the lead asks the witness before it accuses a copy. That of 557c114 does not, and can split two replicas.
+pub const LEAD_ASKS_FIRST: &str = "mortar.lead-asks-first";
 /// On changes of names and contents: the brick is to make them on all copies of its replica set, for a client that
 /// would otherwise take turns with others.
 pub const LEAD: &str = "mortar.lead";

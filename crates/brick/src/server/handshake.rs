@@ -8,8 +8,8 @@ use mortar_logic::guard::{Guard, NOT_LET_IN, Visitor};
 use mortar_rpc::server::{Connection, Peer};
 use mortar_types::fop::Getxattr;
 use mortar_types::keys::{
-    COMPOUNDS, COMPOUNDS_VERSION, DISK_SESSION, FILLING, HAS_KEY, LEADS, MANY_GROUPS, PATH_ACCUSES, PLACE, PROMISES,
-    ROOT_GFID, TRACES,
+    COMPOUNDS, COMPOUNDS_VERSION, DISK_SESSION, FILLING, HAS_KEY, LEAD_ASKS_FIRST, LEADS, MANY_GROUPS, PATH_ACCUSES,
+    PLACE, PROMISES, ROOT_GFID, TRACES,
 };
 use mortar_types::{ClientId, Context, Dict, Errno, Fops, Gfid, Pid, Value};
 use mortar_wire::handshake::SetvolumeReply;
@@ -285,6 +285,7 @@ fn describe_brick(brick: &Brick, reply: &mut Dict) {
     reply.set(TRACES, Value::Int(1));
     if brick.lead_role.get().is_some() {
         reply.set(LEADS, Value::Int(1));
+        reply.set(LEAD_ASKS_FIRST, Value::Int(1));
     }
     if let Some(session) = &brick.disk_session {
         reply.set(DISK_SESSION, Value::str(session.clone()));
