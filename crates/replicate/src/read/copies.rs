@@ -163,6 +163,9 @@ impl Copies {
         let is_dir = kind == FileType::Directory;
         if !has_lost.is_empty() && (is_dir || !takes_removed && has_a_name(&replies)) {
             let informed = self.changelogs.find_informed(gfid, &self.changelogs.reports(&replies)).await;
+            if informed.is_empty() && self.children.is_any_down(among) {
+                return Err(Errno::ENOTCONN.into());
+            }
             // The copy that has the file may be unable to tell its directory, whose marks would decide.
             let is_outvoted = self.children.quorum.is_configured() && has_lost.is_majority_of(self.children.len());
             let is_certain = is_dir || !informed.is_empty() || is_outvoted || self.changelogs.fences.are_fenced(among);

@@ -761,32 +761,3 @@ async fn a_file_that_a_new_brick_lacks_is_not_gone_when_an_old_brick_dies_during
         }
     }
 }
-
-#[tokio::test(start_paused = true)]
-async fn a_directory_that_a_new_brick_lacks_is_not_gone_when_the_old_brick_dies_during_a_listing() {
-    for (opens, last_call) in [true, false].into_iter().flat_map(|opens| (1..6).map(move |call| (opens, call))) {
-        let volume = Volume::new(2);
-        let writer = volume.client();
-        let gfid = writer.mkdir(Gfid::ROOT, "d").await.unwrap();
-        writer.layer.quiesce().await;
-        volume.bricks[1].exchange();
-        let client = volume.client();
-        let open = || client.fop(Opendir { gfid, xdata: None });
-        let fd = open().await.unwrap().fd;
-        let mut calls = 0;
-        volume.bricks[0].set_plan(move |_| {
-            calls += 1;
-            if calls == last_call { Fault::Die } else { Fault::None }
-        });
-        let failure = match opens {
-            true => open().await.err(),
-            false => client.fop(Readdirp { gfid, fd, offset: 0, size: 4096, xdata: None }).await.err(),
-        };
-        let errno = failure.map(|failure| failure.errno);
-        let has_died = !volume.bricks[0].connect().is_up();
-        assert!(
-            !has_died || !matches!(errno, Some(Errno::ENOENT | Errno::ESTALE)),
-            "{errno:?} if the brick dies at its call {last_call}; opens: {opens}"
-        );
-    }
-}

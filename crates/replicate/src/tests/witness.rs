@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use mortar_fakes::Fault;
 use mortar_logic::replicate::quorum::Quorum;
 use mortar_set::SetLayer as _;
+use mortar_types::fop::{Opendir, Readdirp, Stat};
 use mortar_types::{Errno, FopKind, Gfid, Request, SubvolId};
 use parking_lot::Mutex;
 
@@ -187,5 +188,33 @@ async fn a_lead_that_may_fence_nothing_leaves_one_full_copy_to_its_client() {
             if let Request::Write(_) = call.request { Fault::Fail(Errno::ENOSPC) } else { Fault::None }
         });
         assert_eq!(client.write(file, 0, "x").await.unwrap_err().errno, errno);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_directory_that_a_new_brick_lacks_is_not_gone_when_the_old_brick_dies_during_a_read() {
+    let calls = [(FopKind::Opendir, 1..2), (FopKind::Readdirp, 1..6), (FopKind::Stat, 1..6)];
+    for (kind, last_call) in calls.into_iter().flat_map(|(kind, calls)| calls.map(move |call| (kind, call))) {
+        let volume = Volume::new(2);
+        let writer = volume.client();
+        let gfid = writer.mkdir(Gfid::ROOT, "d").await.unwrap();
+        writer.layer.quiesce().await;
+        volume.bricks[1].exchange();
+        let client = volume.client();
+        client.layer.set_witness(Arc::new(Refusing));
+        let open = || client.fop(Opendir { gfid, xdata: None });
+        let fd = open().await.unwrap().fd;
+        let mut calls = 0;
+        volume.bricks[0].set_plan(move |_| {
+            calls += 1;
+            if calls == last_call { Fault::Die } else { Fault::None }
+        });
+        let failure = match kind {
+            FopKind::Opendir => open().await.err(),
+            FopKind::Stat => client.fop(Stat { gfid, xdata: None }).await.err(),
+            _ => client.fop(Readdirp { gfid, fd, offset: 0, size: 4096, xdata: None }).await.err(),
+        };
+        let errno = failure.map(|failure| failure.errno);
+        assert_eq!(errno, Some(Errno::ENOTCONN), "{kind:?}, if the brick dies at its call {last_call}");
     }
 }
