@@ -386,3 +386,15 @@ fn a_call_is_repeated_if_a_brick_that_is_up_fails_like_an_absent_one() {
         gfs1.ok("grep INJECTED /run/calls && test -L /srv/gfs/a/link").map(drop)
     }));
 }
+
+#[test]
+fn a_mount_that_was_never_used_is_unmounted_while_no_brick_answers() {
+    steps::run("a_mount_that_was_never_used_is_unmounted_while_no_brick_answers", || {
+        let lab = steps::started("replica 2 @a @b")?;
+        cluster::mount_at(&lab, "kolab", SPOOL)?;
+        lab.host("gfs1").link(false)?;
+        std::thread::sleep(Duration::from_secs(3));
+        // Less than `network.ping-timeout`.
+        lab.host("kolab").ok(&format!("timeout -s KILL 35 umount {SPOOL}")).map(drop)
+    });
+}

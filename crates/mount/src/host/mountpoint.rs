@@ -4,10 +4,10 @@ use std::ffi::CString;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use crate::kernel::device::Device;
@@ -100,16 +100,11 @@ impl Mounted {
         Ok(unmount(self.directory.as_path(), flags)?)
     }
 
-    /// The major and minor number of the mount's device. The volume is not asked, so this works while it is down.
-    pub(crate) fn device_number(&self) -> rustix::io::Result<(u32, u32)> {
-        let stat = statx(CWD, &self.directory, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
-        Ok((stat.stx_dev_major, stat.stx_dev_minor))
-    }
-
     /// Lets the kernel read ahead as far as a request may be long: its own default of 128 KiB is for disks without a
     /// network in front. Best effort, the mount works without.
     pub fn set_read_ahead(&self, bytes: u32) {
-        let Ok((major, minor)) = self.device_number() else { return };
+        let Ok(metadata) = std::fs::metadata(&self.directory) else { return };
+        let (major, minor) = (rustix::fs::major(metadata.dev()), rustix::fs::minor(metadata.dev()));
         let path = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");
         if let Err(error) = std::fs::write(&path, (bytes / 1024).to_string()) {
             tracing::debug!(path, %error, "read-ahead stays at the kernel's default");

@@ -227,7 +227,7 @@ async fn serve_until_unmounted(options: &Options, mut ready: Ready) -> Result<()
     .await?;
     running.bridge().attach_ahead(Arc::clone(&top) as Arc<dyn AnswersEarly>);
     tracing::info!(source = %options.source_text, directory = %options.directory.display(), "mounted");
-    let _watchdog = Watchdog::start(running.mounted())
+    let _watchdog = Watchdog::start(&options.directory)
         .inspect_err(|error| tracing::info!(%error, "no watchdog; if this process is killed, run umount -f"));
     ready.tell();
     let mounted = running.mounted().clone();

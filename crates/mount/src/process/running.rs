@@ -57,7 +57,8 @@ impl Running {
         let serving = tokio::spawn(session.serve());
         let (at, bytes) = (mounted.clone(), wishes.transfer_bytes_max);
         // This stats the mount itself, so it must not run on a thread that answers requests. The mount is busy
-        // meanwhile, so the call must be over before the caller may unmount.
+        // meanwhile, so the call must be over before the caller may unmount. It also fetches the root's attributes, which
+        // umount(8) needs during an outage.
         let _ = tokio::task::spawn_blocking(move || at.set_read_ahead(bytes)).await;
         Ok(Self { mounted, bridge, serving, _upkeep: upkeep })
     }

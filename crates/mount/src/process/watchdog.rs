@@ -7,14 +7,13 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 use tokio::signal::unix::{SignalKind, signal};
-
-use crate::host::mountpoint::Mounted;
 
 /// The name under which the program must call [`run`].
 pub const NAME: &str = "fuse-watchdog";
@@ -25,11 +24,11 @@ const CHECKED_EVERY: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 pub(super) struct Watchdog(Child);
 
 impl Watchdog {
-    /// Starts this program again for the mount.
-    pub(super) fn start(mounted: &Mounted) -> io::Result<Self> {
+    /// Starts this program again for the mount on `directory`.
+    pub(super) fn start(directory: &Path) -> io::Result<Self> {
         let mut command = Command::new("/proc/self/exe");
         command.arg0(NAME).current_dir("/").process_group(0);
-        command.stdin(Stdio::piped()).stdout(abort_file(mounted)?).stderr(Stdio::null()).spawn().map(Self)
+        command.stdin(Stdio::piped()).stdout(abort_file(directory)?).stderr(Stdio::null()).spawn().map(Self)
     }
 }
 
@@ -42,8 +41,8 @@ impl Drop for Watchdog {
 
 /// Opens the file that aborts the mount's connection. Containers seldom have `fusectl` mounted, so this uses a mount of it
 /// that is attached nowhere.
-fn abort_file(mounted: &Mounted) -> rustix::io::Result<OwnedFd> {
-    let (_, connection) = mounted.device_number()?;
+fn abort_file(directory: &Path) -> rustix::io::Result<OwnedFd> {
+    let connection = rustix::fs::statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?.stx_dev_minor;
     let fusectl = fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_create(&fusectl)?;
     let root = fsmount(&fusectl, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
