@@ -73,8 +73,7 @@ impl Filling {
             return failure;
         }
         let children = &self.copies.children;
-        // A connection may know of its end before this layer does.
-        let up = children.up().filter(|id| children.get(id).is_up());
+        let up = children.connected();
         let is_prepared = prepared_for.is_some_and(|before| before.minus(up).is_empty());
         if is_prepared || children.is_quorum(up) && self.too_few(up, is_lock).is_none() {
             return failure;

@@ -144,7 +144,7 @@ impl Children {
     /// To be noted before a step whose failure may be due to an absent child: that child may be back at its end.
     pub fn attendance(&self) -> Attendance {
         let generation = self.generation();
-        let are_all_up = self.up() == self.everybody() && self.ids().all(|id| self.get(id).is_up());
+        let are_all_up = self.connected() == self.everybody();
         Attendance(are_all_up.then_some(generation))
     }
 
@@ -153,9 +153,13 @@ impl Children {
         before.0.is_none() || before.0 != self.attendance().0
     }
 
-    /// Whether one of `members` is down. A connection may know of its end before this layer does.
+    /// As [`Self::up`], without the children whose connection knows of its end before this layer does.
+    pub fn connected(&self) -> ChildSet {
+        self.up().filter(|id| self.get(id).is_up())
+    }
+
     pub fn is_any_down(&self, members: ChildSet) -> bool {
-        members.iter().any(|id| !self.is_up(id) || !self.get(id).is_up())
+        !members.minus(self.connected()).is_empty()
     }
 
     /// Marks an EIO that a child which was away might have avoided ([`Failure::lacks_a_copy`]).

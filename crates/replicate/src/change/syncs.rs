@@ -27,7 +27,7 @@ impl Syncs<'_> {
         let is_internal = request.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::INTERNAL_FOP));
         let before = children.attendance();
         let reply = self.data.fsync(ctx, request).await.map_err(|failure| children.explain(failure, before))?;
-        let mut unsure = children.everybody().filter(|id| !children.is_up(id) || !children.get(id).is_up());
+        let mut unsure = children.everybody().minus(children.connected());
         // A link file has its file's gfid. Its sync must leave the file's loss to the application.
         if !is_internal {
             self.losses.follow_move(gfid);

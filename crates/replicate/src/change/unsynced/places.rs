@@ -25,7 +25,7 @@ impl Unsynced {
         let mut next = self.losses.directory_of(file);
         while let Some(gfid) = next {
             let _nobody_is_being_accused = self.accusing.read().await;
-            let up = self.children.up().filter(|id| self.children.get(id).is_up());
+            let up = self.children.connected();
             self.children.check_quorum(up)?;
             let mut names = InodeChanges::default();
             // Changes that one of the present copies has missed were recorded then, and are not this file's concern.
