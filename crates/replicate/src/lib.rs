@@ -59,7 +59,8 @@ use mortar_set::locks::kept::{LockKind, Times};
 use mortar_set::settled::Settled;
 use mortar_set::{Quiet, SetLayer};
 use mortar_types::{
-    Abilities, Belief, Context, Errno, Exclusivity, Failure, Fops, Gfid, Outcome, Reply, Request, SubvolId, UpcallSink,
+    Abilities, Belief, Context, Errno, Exclusivity, Failure, Fops, Gfid, Moment, Outcome, Reply, Request, SubvolId,
+    UpcallSink,
 };
 use parking_lot::Mutex;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
@@ -312,13 +313,12 @@ impl Fops for Replicate {
         // The EIO of a sync may report a loss, which no repeat must hide.
         let is_sync = matches!(request, Request::Fsync(_) | Request::Fsyncdir(_));
         let lists = matches!(request, Request::Opendir(_) | Request::Readdir(_) | Request::Readdirp(_));
-        let (before, listers) = (self.children.attendance(), lists.then(|| self.children.up()));
+        let (before, listers) = (self.children.attendance(), lists.then(|| (self.children.up(), Moment::now())));
+        let has_lost_a_lister = || listers.is_some_and(|(up, began)| self.children.was_any_down(up, began));
         self.perform(ctx, request).await.map_err(|failure| match failure.errno {
             _ if is_sync => failure,
             // The lost child may have been the only one with the directory, which the layer above would list as empty.
-            Errno::ENOENT | Errno::ESTALE if listers.is_some_and(|listers| self.children.is_any_down(listers)) => {
-                Errno::ENOTCONN.into()
-            }
+            Errno::ENOENT | Errno::ESTALE if has_lost_a_lister() => Errno::ENOTCONN.into(),
             _ => self.children.explain(failure, before),
         })
     }

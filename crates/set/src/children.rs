@@ -158,8 +158,9 @@ impl Children {
         self.up().filter(|id| self.get(id).is_up())
     }
 
-    pub fn is_any_down(&self, members: ChildSet) -> bool {
-        !members.minus(self.connected()).is_empty()
+    /// Whether one of `members` has been down at any time since `moment`.
+    pub fn was_any_down(&self, members: ChildSet, moment: Moment) -> bool {
+        !members.minus(self.connected().and(self.up_since(moment))).is_empty()
     }
 
     /// Marks an EIO that a child which was away might have avoided ([`Failure::lacks_a_copy`]).

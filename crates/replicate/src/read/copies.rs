@@ -8,7 +8,9 @@ use mortar_logic::replicate::lookup as rules;
 use mortar_logic::replicate::readable::{self, InodeReport};
 use mortar_set::children::Children;
 use mortar_types::fop::{Fstat, Lookup, LookupReply};
-use mortar_types::{ChildSet, Context, Dict, Errno, FileType, Gfid, Iatt, Outcome, Reply, SubvolId, Value, keys};
+use mortar_types::{
+    ChildSet, Context, Dict, Errno, FileType, Gfid, Iatt, Moment, Outcome, Reply, SubvolId, Value, keys,
+};
 use tokio::time::Instant;
 
 use super::lookup::{LookupReplies, failure_with, identity, report, typed, without_displaced};
@@ -120,7 +122,7 @@ impl Copies {
         takes_removed: bool,
     ) -> Outcome<LastLookup> {
         let ctx = &Context::internal(ctx.pid);
-        let up = self.children.up_quorum()?;
+        let (up, began) = (self.children.up_quorum()?, Moment::now());
         let generation = self.children.generation();
         let mut xdata = Dict::new();
         self.ask(&mut xdata, false);
@@ -163,7 +165,7 @@ impl Copies {
         let is_dir = kind == FileType::Directory;
         if !has_lost.is_empty() && (is_dir || !takes_removed && has_a_name(&replies)) {
             let informed = self.changelogs.find_informed(gfid, &self.changelogs.reports(&replies)).await;
-            if informed.is_empty() && self.children.is_any_down(among) {
+            if informed.is_empty() && self.children.was_any_down(among, began) {
                 return Err(Errno::ENOTCONN.into());
             }
             // The copy that has the file may be unable to tell its directory, whose marks would decide.
