@@ -1,4 +1,5 @@
-//! Packets between the lab's hosts vanish. They are dropped where they arrive, so that the sender gets no error.
+//! Packets between the lab's hosts vanish. They are dropped where they arrive, so that the sender gets no error, unless
+//! a firewall rejects them.
 
 use anyhow::Result;
 use mortar_testkit::lab::Host;
@@ -10,7 +11,7 @@ use crate::cluster::insist;
 
 pub(super) fn server(stage: &Stage) -> Result<()> {
     let server = stage.server().name();
-    stage.cluster.avoiding(stage.aim.server, || cut(stage, |from, to| from == server || to == server))
+    stage.cluster.avoiding(stage.aim.server, || cut_or_reject(stage, |from, to| from == server || to == server))
 }
 
 pub(super) fn one_way(stage: &Stage) -> Result<()> {
@@ -22,7 +23,7 @@ pub(super) fn member(stage: &Stage) -> Result<()> {
     let (server, clients) = (stage.server().name(), stage.cluster.setup.clients());
     let is_cut =
         |from: &str, to: &str| [from, to].contains(&server) && !clients.contains(&from) && !clients.contains(&to);
-    stage.cluster.avoiding(stage.aim.server, || cut(stage, is_cut))
+    stage.cluster.avoiding(stage.aim.server, || cut_or_reject(stage, is_cut))
 }
 
 pub(super) fn one_path(stage: &Stage) -> Result<()> {
@@ -35,7 +36,7 @@ pub(super) fn client(stage: &Stage) -> Result<()> {
 }
 
 pub(super) fn daemons(stage: &Stage) -> Result<()> {
-    cut_packets(stage, "tcp sport 24007", |_, to| to == stage.aim.client)
+    cut_packets(stage, "tcp sport 24007 drop", |_, to| to == stage.aim.client)
 }
 
 pub(super) fn all(stage: &Stage) -> Result<()> {
@@ -44,11 +45,16 @@ pub(super) fn all(stage: &Stage) -> Result<()> {
 
 /// Drops the packets for which `is_cut` holds, given the names of their sender and their receiver.
 fn cut(stage: &Stage, is_cut: impl Fn(&str, &str) -> bool) -> Result<()> {
-    cut_packets(stage, "", is_cut)
+    cut_packets(stage, "drop", is_cut)
 }
 
-/// As [`cut`], for the packets that match the expression `packets` of nftables.
-fn cut_packets(stage: &Stage, packets: &str, is_cut: impl Fn(&str, &str) -> bool) -> Result<()> {
+/// As [`cut`], but half of the time new connections are refused, as if the other host ran nothing.
+fn cut_or_reject(stage: &Stage, is_cut: impl Fn(&str, &str) -> bool) -> Result<()> {
+    cut_packets(stage, if stage.chance().random_bool(0.5) { "meta l4proto tcp reject" } else { "drop" }, is_cut)
+}
+
+/// As [`cut`], with `statement` as the end of the rule for nftables.
+fn cut_packets(stage: &Stage, statement: &str, is_cut: impl Fn(&str, &str) -> bool) -> Result<()> {
     let cluster = stage.cluster;
     let clients = cluster.setup.clients().into_iter().map(|client| cluster.host(client));
     let hosts: Vec<&Host> = cluster.servers().map(|server| cluster.server(server)).chain(clients).collect();
@@ -59,7 +65,7 @@ fn cut_packets(stage: &Stage, packets: &str, is_cut: impl Fn(&str, &str) -> bool
         let senders = hosts.iter().filter(|from| from.name() != to.name() && is_cut(from.name(), to.name()));
         let senders = senders.map(|from| from.address().to_string()).collect::<Vec<_>>().join(", ");
         if !senders.is_empty() {
-            let rule = format!("type filter hook input priority 0; ip saddr {{ {senders} }} {packets} drop;");
+            let rule = format!("type filter hook input priority 0; ip saddr {{ {senders} }} {statement};");
             cuts.push((to, format!("nft '{table} {{ chain arrivals {{ {rule} }}; }}'")));
             mends.push((to, format!("nft 'add {table}; delete {table}'")));
         }
