@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use mortar_client::getspec::{self, GetspecError, VolfileServer};
 use mortar_rpc::Endpoint;
 use mortar_types::{Context, Errno, Fops, Outcome, PROMISED_FOR, Reply, Request};
-use mortar_volume::graph::{Graph, GraphError, GraphOptions, WaitError};
+use mortar_volume::graph::{Graph, GraphError, GraphOptions, GraphUser, WaitError};
 use mortar_wire::volfile::{ParseError, Volfile};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -118,7 +118,7 @@ impl Lead {
         let options = GraphOptions {
             believes: Some(PROMISED_FOR),
             glusterd_port: getspec::port_of(&self.options.server),
-            leads: true,
+            user: GraphUser::Lead,
             ..GraphOptions::new("lead", format!("shd/{volume}"))
         };
         let graph = Arc::new(Graph::build(&set, options)?);

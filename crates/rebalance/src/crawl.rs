@@ -233,7 +233,7 @@ impl Crawl {
         }
     }
 
-    /// Waits until every subvolume is up. Returns false if the job is stopped first.
+    /// Waits until nothing is [away](Volume::away). Returns false if the job is stopped first.
     async fn all_up(&self) -> bool {
         let mut said = false;
         loop {
@@ -247,8 +247,9 @@ impl Crawl {
                 return true;
             };
             said = true;
-            self.desk.tally.say(Some(format!("waits for {}, whose bricks do not answer", away.name())));
+            self.desk.tally.say(Some(format!("waits for {away}")));
             if !self.desk.orders.sleep(RETRY).await {
+                self.desk.tally.say(None);
                 return false;
             }
         }

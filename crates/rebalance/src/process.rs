@@ -18,7 +18,7 @@ use mortar_client::role::{self, Process};
 use mortar_logic::pace::throttle::Level;
 use mortar_rpc::Endpoint;
 use mortar_rpc::control::Handler;
-use mortar_volume::graph::{Graph, GraphOptions};
+use mortar_volume::graph::{Graph, GraphOptions, GraphUser};
 use mortar_wire::volfile::Volfile;
 use tokio::sync::{Notify, watch};
 use uuid::Uuid;
@@ -126,6 +126,7 @@ fn built(options: &Options, text: &str, server: &Endpoint) -> Result<(Graph, Vol
     let graph_options = GraphOptions {
         glusterd_port: getspec::port_of(server),
         gather: true,
+        user: GraphUser::Mover,
         ..GraphOptions::new("rebalance", format!("rebalance/{}", options.volume))
     };
     let graph = Graph::build(&volfile, graph_options).map_err(|error| error.to_string())?;

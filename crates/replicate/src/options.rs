@@ -86,6 +86,11 @@ impl Options {
         }
     }
 
+    /// Whether clients that reach different children may each go on with theirs.
+    pub fn can_split(&self) -> bool {
+        !self.witness && self.quorum.can_split(self.keys.pending.len())
+    }
+
     /// Reads a section of type `cluster/replicate`. Unknown options are left alone, as in GlusterFS.
     pub fn from_volfile(section: &VolfileVolume) -> Result<Self, OptionsError> {
         let volume = || section.name.clone();

@@ -26,6 +26,8 @@ pub struct Faults {
     /// The connections, indexed by client (healers last) and then by brick.
     pub links: Vec<Vec<Arc<Link>>>,
     pub clients: Vec<Client>,
+    /// The connections of each member's mover, which are also among `links`.
+    pub movers: Vec<Vec<Arc<Link>>>,
     pub(crate) witness: Option<Arc<Pool>>,
     pub stage: Stage,
     pub rng: Rng,
@@ -154,6 +156,13 @@ impl Faults {
         let copy = at % self.scenario.bricks();
         if let Some(lead) = self.bricks[at - copy].lead().filter(|_| self.set.isolation) {
             links.extend_from_slice(lead.links_across(copy));
+        }
+        // A simulated mover would reach a witness from behind the cut.
+        let can_split = self.witness.is_none() && self.scenario.quorum() == Quorum::None;
+        if let Some(own) = self.movers.get(copy).filter(|_| self.set.isolation && can_split) {
+            links.retain(|link| !Arc::ptr_eq(link, &own[at]));
+            let others = (at - copy..).take(self.scenario.bricks()).filter(|other| *other != at);
+            links.extend(others.map(|other| Arc::clone(&own[other])));
         }
         self.cut(links, lasts);
     }

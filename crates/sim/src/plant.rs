@@ -34,6 +34,8 @@ pub enum Plant {
     ForgottenId,
     /// A lead goes on without a brick that it has lost, and asks no witness.
     LoneLead,
+    /// A mover goes on without a brick that it has lost, as a mount does.
+    LoneMover,
 }
 
 impl Plant {
@@ -56,6 +58,7 @@ impl Plant {
             "unasked-lock" => Self::UnaskedLock,
             "forgotten-id" => Self::ForgottenId,
             "lone-lead" => Self::LoneLead,
+            "lone-mover" => Self::LoneMover,
             _ => return None,
         })
     }

@@ -164,6 +164,7 @@ impl Play {
             bricks: self.bricks.clone(),
             links: self.links.clone(),
             clients: clients.clone(),
+            movers: Vec::new(),
             witness: None,
             stage: self.stage.clone(),
             rng: self.rng.fork(),

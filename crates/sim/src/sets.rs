@@ -371,16 +371,16 @@ impl SetsPlay {
         links: &[Vec<Arc<Link>>],
     ) -> impl Future<Output = Result<(), String>> + use<> {
         let (mut links, scenario) = (links.to_vec(), self.setup.scenario);
+        let options = LinkOptions { promises: false, role: Role::Mover, ..self.link_options };
+        let members = if self.managed.is_some() && scenario.sets() > 1 { scenario.bricks() } else { 0 };
+        let movers: Vec<_> = (0..members).map(|number| self.connect(MOVING + number, options)).collect();
+        links.extend(movers.clone());
         let admin = self.managed.clone().map(|volume| {
-            let options = LinkOptions { promises: false, role: Role::Mover, ..self.link_options };
-            let members = if scenario.sets() > 1 { scenario.bricks() } else { 0 };
-            let movers: Vec<_> = (0..members).map(|number| self.connect(MOVING + number, options)).collect();
-            links.extend(movers.clone());
             let (bricks, has_shrunk) = (self.bricks.clone(), Arc::clone(&self.stage.has_shrunk));
             let reconnect = self.setup.faults.pair.map(|_| self.reconnect(MOVING + members, options));
-            tokio::spawn(
-                VolumeAdmin { volume, bricks, movers: movers.into(), reconnect, has_shrunk }.run(self.rng.fork()),
-            )
+            let (movers, plant) = (movers.clone().into(), self.setup.plant);
+            let admin = VolumeAdmin { volume, bricks, movers, reconnect, has_shrunk, plant };
+            tokio::spawn(admin.run(self.rng.fork()))
         });
         let faults = Faults {
             scenario,
@@ -388,6 +388,7 @@ impl SetsPlay {
             bricks: self.bricks.clone(),
             links,
             clients: clients.iter().map(|client| client.host.clone()).collect(),
+            movers,
             witness: self.pool.clone(),
             stage: self.stage.clone(),
             rng: self.rng.fork(),

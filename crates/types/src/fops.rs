@@ -263,6 +263,11 @@ pub trait Fops: Send + Sync + 'static {
         None
     }
 
+    /// Whether the brick's daemon has said that the brick does not run. A brick that is merely down may serve other clients.
+    fn is_stopped(&self) -> bool {
+        false
+    }
+
     /// Whether this layer has a delegation for the file, and so answers most requests for POSIX locks on it by itself.
     fn has_delegation(&self, _gfid: Gfid) -> bool {
         false

@@ -221,6 +221,11 @@ impl Fops for BrickClient {
         self.shared.silent.lock().map(|at| at.elapsed())
     }
 
+    fn is_stopped(&self) -> bool {
+        // A refused connection proves nothing, because firewalls refuse too.
+        matches!(*self.shared.state.borrow(), ConnectionState::Down(ConnectError::NotRunning { .. }))
+    }
+
     fn name(&self) -> &str {
         &self.shared.name
     }

@@ -36,6 +36,15 @@ impl Quorum {
         }
     }
 
+    /// Whether two groups of children that have none in common may both serve.
+    pub const fn can_split(self, children: usize) -> bool {
+        match self {
+            Self::None => true,
+            Self::Auto => false,
+            Self::Fixed(needed) => needed.saturating_mul(2) <= children,
+        }
+    }
+
     pub const fn is_configured(self) -> bool {
         !matches!(self, Self::None)
     }
@@ -70,6 +79,19 @@ mod tests {
     #[test]
     fn defaults_follow_the_replica_count() {
         assert_eq!([1, 2, 3, 4].map(Quorum::default_for), [Quorum::None, Quorum::None, Quorum::Auto, Quorum::Auto]);
+    }
+
+    #[test]
+    fn a_set_can_split_if_some_children_and_the_rest_may_both_serve() {
+        for children in 2..6 {
+            for quorum in (0..7).map(Quorum::Fixed).chain([Quorum::None, Quorum::Auto]) {
+                let both_serve = |first: usize| {
+                    let some: ChildSet = (0..children).map(|child| child < first).collect();
+                    quorum.is_met(some, children) && quorum.is_met(ChildSet::all(children).minus(some), children)
+                };
+                assert_eq!(quorum.can_split(children), (1..children).any(both_serve), "{quorum:?} of {children}");
+            }
+        }
     }
 
     proptest! {

@@ -193,6 +193,10 @@ impl Fops for LinkHandle {
         Some(std::time::Duration::from_millis(self.0.net.now_ms() - silent))
     }
 
+    fn is_stopped(&self) -> bool {
+        !self.0.is_silent() && !self.0.brick.is_running()
+    }
+
     fn connection(&self) -> u64 {
         self.0.state.lock().session.map_or(0, |client| client.0)
     }

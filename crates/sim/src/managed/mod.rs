@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use mortar_fakes::rng::Rng;
 use mortar_pool::volgen::{self, Trust};
-use mortar_volume::graph::{BrickSet, Graph, GraphOptions};
+use mortar_volume::graph::{BrickSet, Graph, GraphOptions, GraphUser};
 use mortar_volume::switch::{Limits, Switch};
 use mortar_wire::volfile::Volfile;
 use tokio::sync::watch;
@@ -65,7 +65,8 @@ impl ManagedVolume {
     pub(crate) fn mount(&self, client: usize, links: &[Arc<Link>], mut rng: Rng) -> Arc<Switch> {
         let (mut announced, newest) = (self.volfile.subscribe(), self.volfile.subscribe());
         let (hear, heard) = watch::channel(Arc::clone(&newest.borrow()));
-        let switch = Switch::new(self.graph(&newest.borrow(), client, links), Limits::default(), heal_on_access);
+        let graph = self.graph(&newest.borrow(), GraphUser::Client, client, links);
+        let switch = Switch::new(graph, Limits::default(), heal_on_access);
         let following = Arc::clone(&switch);
         tokio::spawn(self.stop_removed_bricks(&switch, links));
         tokio::spawn(async move {
@@ -102,10 +103,11 @@ impl ManagedVolume {
         }
     }
 
-    fn graph(&self, text: &str, client: usize, links: &[Arc<Link>]) -> Graph {
+    fn graph(&self, text: &str, user: GraphUser, client: usize, links: &[Arc<Link>]) -> Graph {
         let links = Links { client, bricks: handles(links), scenario: self.scenario, pool: Arc::clone(&self.pool) };
         let volfile = Volfile::parse(text).expect("the pool writes volfiles");
-        Graph::build_with(&volfile, GraphOptions::new("sim", "/v"), Arc::new(links)).expect("the pool's volfiles run")
+        let options = GraphOptions { user, ..GraphOptions::new("sim", "/v") };
+        Graph::build_with(&volfile, options, Arc::new(links)).expect("the pool's volfiles run")
     }
 
     fn publish(&self) {

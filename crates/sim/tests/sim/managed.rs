@@ -1,5 +1,6 @@
 //! Seeds of volumes that run the pool's volfiles while an admin changes them; `crates/sim/README.md` says how to run more.
 
+use mortar_sim::plant::Plant;
 use mortar_sim::rules::Rule;
 use mortar_sim::run::run;
 use mortar_sim::scenario::{FaultSet, Scenario, Setup};
@@ -31,6 +32,15 @@ fn the_rules_hold_while_the_volume_grows_and_shrinks() {
         check(with(rule), 0..3);
         check(Setup { sharded: true, ..with(rule) }, 0..2);
     }
+}
+
+#[test]
+fn a_mover_whose_server_is_cut_off_does_not_split_two_replicas() {
+    let faults = FaultSet { partition: true, isolation: true, ..FaultSet::NONE };
+    let (setup, seeds) = (Setup { faults, caches: false, leads: false, ..with(Rule::Grows) }, 15..25);
+    let planted = |seed| Setup { seed, plant: Some(Plant::LoneMover), ..setup };
+    assert!(seeds.clone().any(|seed| run(&planted(seed)).failure.is_some()), "no seed reaches the case");
+    check(setup, seeds);
 }
 
 #[test]

@@ -19,7 +19,7 @@ use mortar_types::Fops;
 use mortar_wire::volfile::{Volfile, VolfileVolume};
 
 use super::kind::Kind;
-use super::{BrickSet, Graph, GraphError, GraphOptions, Redundancy, Wiring, overrides, wait};
+use super::{BrickSet, Graph, GraphError, GraphOptions, GraphUser, Redundancy, Wiring, overrides, wait};
 use crate::quick_read::{self, QuickRead};
 use crate::read_only::ReadOnly;
 use crate::utime::Utime;
@@ -231,14 +231,19 @@ impl Builder<'_> {
 
     fn replicate(&self, section: &VolfileVolume, below: &[Layer]) -> Result<Layer, GraphError> {
         let mut options = replicate::Options::from_volfile(section)?;
-        options.asks_leads = !self.plan.options.leads;
-        if self.plan.options.leads {
+        let user = self.plan.options.user;
+        options.asks_leads = user != GraphUser::Lead;
+        if user == GraphUser::Lead {
             // Clients that lock for themselves, without the lead, are rare.
             options.contended_for_max = LEAD_CONTENDED_FOR;
         }
         let pool = options.witness.then(|| self.witness(section, &options)).transpose()?;
-        let witness = if self.plan.options.leads { super::lead::lead_witness(&options, pool) } else { pool };
         let children: Vec<_> = below.iter().map(|child| Arc::clone(&child.fops)).collect();
+        let witness = match user {
+            GraphUser::Client => pool,
+            GraphUser::Lead => super::lead::lead_witness(&options, pool),
+            GraphUser::Mover => pool.or_else(|| super::mover::mover_witness(&options, &children)),
+        };
         let shares_a_brick =
             |set: &&BrickSet| set.children.iter().any(|old| children.iter().any(|new| is_same(old, new)));
         let replaced = self.before.and_then(|before| before.sets().iter().find(shares_a_brick));

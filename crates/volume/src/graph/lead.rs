@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use mortar_logic::replicate::quorum::Quorum;
 use mortar_replicate::{Options, Witness};
 use mortar_types::{Errno, SubvolId};
 
@@ -16,7 +15,7 @@ const POOL_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 /// A lead that loses the other brick cannot tell which of the two its clients have lost. So it leaves out no brick unless
 /// the `pool` agrees at once, and the clients make such a change themselves.
 pub fn lead_witness(options: &Options, pool: Option<Arc<dyn Witness>>) -> Option<Arc<dyn Witness>> {
-    (pool.is_some() || options.quorum == Quorum::None).then(|| Arc::new(LeadWitness { pool }) as Arc<dyn Witness>)
+    (pool.is_some() || options.can_split()).then(|| Arc::new(LeadWitness { pool }) as Arc<dyn Witness>)
 }
 
 struct LeadWitness {

@@ -8,6 +8,7 @@ mod build;
 mod kind;
 pub mod lead;
 mod leave;
+pub mod mover;
 mod overrides;
 mod wait;
 mod wiring;
@@ -30,6 +31,15 @@ pub use overrides::{BadLayerOption, LayerOption};
 pub use wait::WaitError;
 pub use wiring::Wiring;
 
+/// The kind of process that a graph belongs to. It decides when a replica set may go on without a brick.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum GraphUser {
+    Client,
+    /// Makes changes for clients that change the same files ([`mortar_types::Abilities::leads`]).
+    Lead,
+    Mover,
+}
+
 /// Options of a graph that come from the process instead of the volfile.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GraphOptions {
@@ -47,8 +57,7 @@ pub struct GraphOptions {
     pub glusterd_port: Option<u16>,
     /// Batches calls, for a process that makes hundreds at a time ([`mortar_rpc::client::ConnectOptions::gather`]).
     pub gather: bool,
-    /// This graph belongs to a lead, which makes changes for clients that change the same files ([`mortar_types::Abilities::leads`]).
-    pub leads: bool,
+    pub user: GraphUser,
     /// How long the caches above keep a reply ([`mortar_client::Options::believes`]).
     pub believes: Option<Duration>,
     /// Layer options that override the volfile's.
@@ -65,7 +74,7 @@ impl GraphOptions {
             ping_timeout: None,
             glusterd_port: None,
             gather: false,
-            leads: false,
+            user: GraphUser::Client,
             believes: None,
             layer_options: Vec::new(),
         }

@@ -1,0 +1,83 @@
+//! A rebalance lacks a brick of two servers without a witness. Each server has a brick of both replica sets.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use mortar_testkit::lab::Lab;
+use mortar_testkit::needs::{self, Need};
+use mortar_testkit::wait;
+use rustix::process::Signal;
+
+use super::job::Job;
+use super::{BRICK, PATIENCE, REBALANCE_LIMIT, fill};
+use crate::cluster::{self, SPOOL};
+
+const MOVER: &str = "rebalance --server";
+const START: &str = "gluster volume rebalance imap0 start force";
+const MAILS: usize = 120;
+/// The server's own connections are refused, as if no other host ran a brick.
+const CUT: &str = "nft 'table ip cut { chain in { type filter hook input priority 0; iif != lo drop; }; \
+                   chain out { type filter hook output priority 0; oif != lo reject; }; }'";
+
+fn with_second_set() -> Result<Lab> {
+    let lab = cluster::imap0()?;
+    cluster::mount_spool(&lab)?;
+    cluster::both_bricks_written(&lab)?;
+    fill(&lab, 4, MAILS / 4)?;
+    lab.host("gfs1").ok("gluster volume add-brick imap0 gfs1:/srv/gfs/second gfs2:/srv/gfs/second")?;
+    Ok(lab)
+}
+
+fn mail_outlasts_a_cut() -> Result<()> {
+    let lab = with_second_set()?;
+    let (gfs2, kolab) = (lab.host("gfs2"), lab.host("kolab"));
+    lab.host("gfs1").ok(START)?;
+    ensure!(wait::until(PATIENCE, || gfs2.signal(MOVER, Signal::STOP) == 1), "gfs2 has no mover");
+    gfs2.ok(CUT)?;
+    let moved = || gfs2.ok("find /srv/gfs/second -name '*.mail*' -size +0 | wc -l");
+    gfs2.signal(MOVER, Signal::CONT);
+    std::thread::sleep(Duration::from_secs(2));
+    let before = moved()?;
+    kolab.ok_within(
+        PATIENCE,
+        &format!("for mail in {SPOOL}/user/*/cur/*; do echo appended >>$mail; sync $mail; done"),
+    )?;
+    // Time for a mover to work on its own server's copies.
+    std::thread::sleep(Duration::from_secs(10));
+    let (after, reasons) = (moved()?, Job::Grow.reasons(&lab)?);
+    gfs2.ok("nft delete table ip cut")?;
+    ensure!(after == before, "the server that was cut off has moved mails: {before:?}, then {after:?}");
+    ensure!(reasons.contains("mounts may still be using it"), "{reasons}");
+
+    let end = Job::Grow.completed(&lab, REBALANCE_LIMIT)?;
+    ensure!(end.files > 0 && end.failures == 0, "{end:?}");
+    cluster::healed(&lab, PATIENCE)?;
+    cluster::mount_at(&lab, "gfs2", SPOOL)?;
+    let appended = gfs2.ok(&format!("cat {SPOOL}/user/*/cur/* | grep -c appended"))?;
+    ensure!(appended == format!("{MAILS}\n"), "{appended} lines were appended");
+    Ok(())
+}
+
+fn goes_on_without_a_stopped_brick() -> Result<()> {
+    let lab = with_second_set()?;
+    lab.host("gfs1").ok(&format!("gluster volume reset-brick imap0 gfs2:{BRICK} start"))?;
+    lab.host("gfs1").ok(START)?;
+    let end = Job::Grow.completed(&lab, REBALANCE_LIMIT)?;
+    ensure!(end.files > 0 && end.failures == 0, "{end:?}");
+    Ok(())
+}
+
+#[test]
+fn a_server_that_is_cut_off_moves_no_files() {
+    let wanted = [&needs::LAB[..], &[Need::Program("nft", "nftables")]].concat();
+    if needs::met("a_server_that_is_cut_off_moves_no_files", &wanted) {
+        cluster::must(mail_outlasts_a_cut());
+    }
+}
+
+#[test]
+fn files_move_while_a_brick_is_out_of_service() {
+    if needs::met("files_move_while_a_brick_is_out_of_service", &needs::LAB) {
+        cluster::must(goes_on_without_a_stopped_brick());
+    }
+}
