@@ -190,6 +190,8 @@ impl Fops for Distribute {
         if !ctx.pid.is_internal() && single::changes_layout(&request) {
             return Err(Errno::EPERM.into());
         }
+        let reader = only_reads(ctx, &request).then(|| Context { only_reads: true, ..ctx.clone() });
+        let ctx = reader.as_ref().unwrap_or(ctx);
         if must_finish(&request) {
             let (dispatch, ctx) = (Arc::clone(&self.dispatch), ctx.clone());
             return Unbroken::new(&self.runtime, async move { dispatch.perform(&ctx, request).await }).await;
@@ -229,4 +231,15 @@ impl Fops for Distribute {
 /// Whether a request changes several subvolumes in steps, which must be finished even when the caller is gone.
 const fn must_finish(request: &Request) -> bool {
     request.effect().changes_names() || matches!(request.effect(), Effect::Attributes | Effect::Xattrs)
+}
+
+/// See [`Context::only_reads`].
+const fn only_reads(ctx: &Context, request: &Request) -> bool {
+    match request {
+        Request::Lookup(_) => !ctx.confirms,
+        Request::Stat(_) | Request::Access(_) | Request::Getxattr(_) | Request::Statfs(_) => true,
+        Request::Fstat(_) | Request::Fgetxattr(_) => true,
+        Request::Opendir(_) | Request::Readdir(_) | Request::Readdirp(_) => true,
+        _ => false,
+    }
 }

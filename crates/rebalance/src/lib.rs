@@ -35,7 +35,7 @@ use mortar_types::fop::Unlink;
 use mortar_types::{
     Context, Dict, Errno, Fop, FopKind, Fops, Gfid, LkOwner, Moment, Outcome, Pid, SubvolId, SubvolMap,
 };
-use mortar_volume::graph::{Graph, mover};
+use mortar_volume::graph::Graph;
 
 pub use saved::{CheckpointFile, CheckpointStore};
 
@@ -63,8 +63,6 @@ pub struct Volume {
     pub layer: Arc<Distribute>,
     /// The subvolumes, in the same order as in `layer`.
     pub subvolumes: SubvolMap<Subvolume>,
-    /// The job waits while one of these is out of reach ([`mover`]).
-    pub needed_bricks: Vec<Arc<dyn Fops>>,
 }
 
 impl Volume {
@@ -80,7 +78,7 @@ impl Volume {
             Subvolume { fops, writers }
         });
         let subvolumes = subvolumes.collect::<Vec<_>>().into();
-        Some(Self { layer, subvolumes, needed_bricks: mover::needed_bricks(graph) })
+        Some(Self { layer, subvolumes })
     }
 
     /// Sends a request through the distribute layer, as clients do.
@@ -97,11 +95,13 @@ impl Volume {
 
     /// What the job must wait for, in words for its status.
     fn away(&self) -> Option<String> {
-        if let Some((_, down)) = self.subvolumes.iter().find(|(_, subvolume)| !subvolume.fops.is_up()) {
-            return Some(format!("{}, whose bricks do not answer", down.name()));
-        }
-        let lost = self.needed_bricks.iter().find(|brick| mover::is_out_of_reach(&***brick))?;
-        Some(format!("{}, which does not answer; without a witness, mounts may still be using it", lost.name()))
+        self.subvolumes.iter().find_map(|(_, subvolume)| {
+            let (name, fops) = (subvolume.name(), &subvolume.fops);
+            if !fops.is_up() {
+                return Some(format!("{name}, whose bricks do not answer"));
+            }
+            fops.may_be_split().then(|| format!("a brick of {name}; without a witness, mounts may still be using it"))
+        })
     }
 
     fn by_name(&self, name: &str) -> Option<SubvolId> {

@@ -331,6 +331,11 @@ impl Fops for Replicate {
         self.children.any_up()
     }
 
+    fn may_be_split(&self) -> bool {
+        let lost = || self.children.everybody().minus(self.children.connected());
+        self.options.can_split() && lost().iter().any(|id| !self.children.get(id).is_stopped())
+    }
+
     /// Compounds need every brick. Promises need those that are up: a change that this client must see reaches at least
     /// one of them.
     fn abilities(&self) -> Abilities {

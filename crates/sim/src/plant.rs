@@ -34,8 +34,8 @@ pub enum Plant {
     ForgottenId,
     /// A lead goes on without a brick that it has lost, and asks no witness.
     LoneLead,
-    /// A mover goes on without a brick that it has lost, as a mount does.
-    LoneMover,
+    /// A brick that cannot be reached is taken for stopped, so that movers go on without it.
+    PresumedStopped,
 }
 
 impl Plant {
@@ -58,7 +58,7 @@ impl Plant {
             "unasked-lock" => Self::UnaskedLock,
             "forgotten-id" => Self::ForgottenId,
             "lone-lead" => Self::LoneLead,
-            "lone-mover" => Self::LoneMover,
+            "presumed-stopped" => Self::PresumedStopped,
             _ => return None,
         })
     }

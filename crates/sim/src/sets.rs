@@ -41,6 +41,7 @@ use crate::link::{Link, LinkOptions, Role};
 use crate::managed::{MOVING, ManagedVolume, Reconnect, VolumeAdmin};
 use crate::net::Net;
 use crate::pair::Event;
+use crate::plant::Plant;
 use crate::replicas::{Replicas, handles, heal_now_and_then, heal_to_the_end, may_have_gaps};
 use crate::rules::{Host, Rule, Together};
 use crate::scenario::{FAULTS_MS, RECOVERY_MS, Scenario, Setup};
@@ -149,7 +150,7 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
     let stale_ms = if setup.faults.may_lose_copies() { STALE_MS } else { 0 };
     let options = Options { by_gfid: rng.chance(50), lookup_optimize: rng.chance(80), ..Options::default() };
     let link_options = LinkOptions {
-        compounds: setup.plant.is_none() && rng.chance(60),
+        compounds: matches!(setup.plant, None | Some(Plant::PresumedStopped)) && rng.chance(60),
         promises: setup.caches,
         leads: setup.leads,
         role: Role::Mount,
@@ -378,8 +379,7 @@ impl SetsPlay {
         let admin = self.managed.clone().map(|volume| {
             let (bricks, has_shrunk) = (self.bricks.clone(), Arc::clone(&self.stage.has_shrunk));
             let reconnect = self.setup.faults.pair.map(|_| self.reconnect(MOVING + members, options));
-            let (movers, plant) = (movers.clone().into(), self.setup.plant);
-            let admin = VolumeAdmin { volume, bricks, movers, reconnect, has_shrunk, plant };
+            let admin = VolumeAdmin { volume, bricks, movers: movers.clone().into(), reconnect, has_shrunk };
             tokio::spawn(admin.run(self.rng.fork()))
         });
         let faults = Faults {

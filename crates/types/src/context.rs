@@ -160,6 +160,8 @@ pub struct Context {
     /// Within a client, on a LOOKUP of a name: the caller will acknowledge a change because of the answer. The answer must
     /// then last as a change does, so that no heal takes it back.
     pub confirms: bool,
+    /// Within `distribute`: the caller changes nothing, so it can do without the repairs that a change would need.
+    pub only_reads: bool,
     /// Within a client, on a change of attributes: the caller has the lock that `replicate` takes for it, on every brick.
     pub has_lock: bool,
     /// Within a brick, on STATFS: report no free space unless some is set aside for changes that are answered early.

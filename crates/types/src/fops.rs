@@ -268,6 +268,11 @@ pub trait Fops: Send + Sync + 'static {
         false
     }
 
+    /// Whether other clients may be changing copies that this one cannot reach, with no quorum or witness to stop either side.
+    fn may_be_split(&self) -> bool {
+        false
+    }
+
     /// Whether this layer has a delegation for the file, and so answers most requests for POSIX locks on it by itself.
     fn has_delegation(&self, _gfid: Gfid) -> bool {
         false

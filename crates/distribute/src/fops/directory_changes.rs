@@ -112,6 +112,7 @@ impl DirectoryChanges {
                             read_at: Instant::now(),
                             mds: Some(hashed),
                             crashed: Crashed::No,
+                            is_spared: false,
                             place: Some((parent, name)),
                         };
                         self.memories.inodes.insert(gfid, Location::Dir(Arc::new(dir)));

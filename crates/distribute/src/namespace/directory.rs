@@ -90,8 +90,9 @@ pub(crate) struct Directories {
 impl Directories {
     /// The directory from the cache. Reads it again if the subvolumes have changed or the cached layout is incomplete.
     pub(crate) async fn get(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
+        let is_current = |dir: &Dir| dir.generation == self.members.generation() && !dir.is_overdue();
         match self.memories.inodes.get(&gfid) {
-            Some(Location::Dir(dir)) if dir.generation == self.members.generation() && !dir.is_overdue() => Ok(dir),
+            Some(Location::Dir(dir)) if is_current(&dir) && (!dir.is_spared || ctx.only_reads) => Ok(dir),
             _ => self.read(ctx, gfid).await,
         }
     }
@@ -142,9 +143,9 @@ impl Directories {
         place: Option<(Gfid, Bytes)>,
         view: &View,
     ) -> Arc<Dir> {
-        let (gfid, layout, mds) = (view.gfid, view.layout.clone(), view.mds);
+        let (gfid, layout, mds, is_spared) = (view.gfid, view.layout.clone(), view.mds, view.is_spared);
         let crashed = view.has().map(|(_, reply)| Crashed::of(reply.xdata.as_ref())).max().unwrap_or_default();
-        let dir = Arc::new(Dir { gfid, layout, set, generation, read_at, mds, crashed, place });
+        let dir = Arc::new(Dir { gfid, layout, set, generation, read_at, mds, crashed, is_spared, place });
         self.memories.inodes.insert(gfid, Location::Dir(Arc::clone(&dir)));
         dir
     }

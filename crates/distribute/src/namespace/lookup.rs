@@ -339,7 +339,7 @@ impl Lookups {
                 if held.is_some() && findings.pointer == Pointer::Replace && linked == Some(reply.stat.gfid) {
                     // In place: while a settled directory lacks the link file, other lookups do not find the file.
                     drop(links::point_to(&root, set.get(hashed), reply.stat.gfid, set.get(at)).await);
-                } else if held.is_some() {
+                } else if held.is_some() && !(dir.set.spares_repairs(ctx) && self.directories.may_be_misplaced(dir)) {
                     mend_pointer(&root, set.get(hashed), (parent, name), findings.pointer, &reply.stat, set.get(at))
                         .await;
                 }
@@ -380,7 +380,9 @@ impl Lookups {
         let Some(view) = View::new(replies, home) else { return Err(Errno::ESTALE.into()) };
         let place = place_for_heal(ctx, &set, &view, place).await;
         let is_missing_at_home = home.is_some_and(|home| view.layout.slots()[home] == LayoutSlot::Missing);
-        let view = self.directories.heal(ctx, &set, place.as_ref(), view, Heals::WithParents).await?;
+        // Whether the name exists at all depends on the heal then.
+        let healing = &Context { only_reads: ctx.only_reads && !is_missing_at_home, ..ctx.clone() };
+        let view = self.directories.heal(healing, &set, place.as_ref(), view, Heals::WithParents).await?;
         // The heal may have finished a rename that a dead client had begun, and so have taken this name away.
         if let Some((parent, name)) = place.clone().filter(|_| is_missing_at_home) {
             let replies = look_everywhere(ctx, &set, &Lookup { parent, name, ..nameless(Gfid::NULL) }, None).await;

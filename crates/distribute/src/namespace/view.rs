@@ -17,6 +17,8 @@ pub(crate) struct View {
     pub(crate) mds: Option<SubvolId>,
     /// The mds says that others missed a change of user xattrs.
     pub(crate) is_stale: bool,
+    /// A reader has left the directory incomplete ([`crate::state::subvols::Subvols::spares_repairs`]).
+    pub(crate) is_spared: bool,
 }
 
 impl View {
@@ -40,7 +42,7 @@ impl View {
         };
         let mds = replies.iter().find_map(|(id, reply)| mds_value(reply).map(|value| (id, value)));
         let is_stale = mds.is_some_and(|(_, value)| value < 0);
-        Some(Self { gfid, layout, mds: mds.map(|(id, _)| id), is_stale, replies })
+        Some(Self { gfid, layout, mds: mds.map(|(id, _)| id), is_stale, is_spared: false, replies })
     }
 
     pub(crate) fn reply(&self, id: SubvolId) -> Option<&LookupReply> {

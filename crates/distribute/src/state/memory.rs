@@ -39,6 +39,8 @@ pub(crate) struct Dir {
     /// The metadata subvolume: its copy of the directory's owner, mode and user xattrs is authoritative.
     pub(crate) mds: Option<SubvolId>,
     pub(crate) crashed: Crashed,
+    /// It must be healed before a change in it.
+    pub(crate) is_spared: bool,
     /// Parent and name, when it was looked up by them.
     pub(crate) place: Option<(Gfid, Bytes)>,
 }

@@ -130,6 +130,12 @@ impl Subvols {
         self.all.iter().find(|(_, known)| Arc::ptr_eq(known, subvol)).map(|(id, _)| id)
     }
 
+    /// Whether a request must leave optional repairs undone. A mount on a server that is cut off would make them on that
+    /// server's copies alone, and the heal would bring back the names that others have removed meanwhile.
+    pub(crate) fn spares_repairs(&self, ctx: &Context) -> bool {
+        ctx.only_reads && self.iter().any(|(_, subvol)| subvol.fops.may_be_split())
+    }
+
     pub(crate) fn is_decommissioned(&self, id: SubvolId) -> bool {
         self.options.decommissioned.contains(&self.all[id].name)
     }

@@ -14,6 +14,7 @@ pub(crate) fn internal(ctx: &Context) -> Context {
         answered,
         is_root_user: ctx.is_root_user,
         internal_locks_at: ctx.internal_locks_at,
+        only_reads: ctx.only_reads,
         ..Context::internal(ctx.pid)
     }
 }

@@ -1,6 +1,6 @@
 //! The HOWTO's second half: two more hosts join, the volume doubles, and mail goes on.
 
-mod cut_mover;
+mod cut_server;
 pub(crate) mod job;
 mod keeps;
 mod kills;

@@ -33,7 +33,7 @@ async fn go_on_at(stack: &Stack, node: Uuid, left: Directory) {
     let checkpoint = Arc::new(CheckpointFile::new(file.path()));
     let job =
         Job { mode: Mode::Decommission, task, node, path: None, dry_run: false, checkpoint, level: Level::Aggressive };
-    run(job, Volume { layer, subvolumes: subvolumes.into(), needed_bricks: Vec::new() }, Arc::clone(&desk)).await;
+    run(job, Volume { layer, subvolumes: subvolumes.into() }, Arc::clone(&desk)).await;
     let progress = desk.progress();
     assert_eq!((progress.state, progress.failures), (RebalanceState::Completed, 0), "{progress:?}");
 }

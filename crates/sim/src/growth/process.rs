@@ -87,6 +87,6 @@ impl Part {
     fn volume(&self, world: &World, connections: &Connections) -> Volume {
         let layer = world.layer(&self.config, connections);
         let subvolumes: Vec<Subvolume> = layer.subvolumes().into_iter().map(Subvolume::plain).collect();
-        Volume { layer, subvolumes: subvolumes.into(), needed_bricks: Vec::new() }
+        Volume { layer, subvolumes: subvolumes.into() }
     }
 }

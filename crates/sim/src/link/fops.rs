@@ -13,6 +13,7 @@ use mortar_types::{
 use tokio::time::Instant;
 
 use super::{Link, LinkHandle, OpenFile};
+use crate::plant::Plant;
 
 const CREATING_FLAGS: u32 = 0o100 | 0o200 | 0o1000;
 
@@ -194,7 +195,7 @@ impl Fops for LinkHandle {
     }
 
     fn is_stopped(&self) -> bool {
-        !self.0.is_silent() && !self.0.brick.is_running()
+        self.0.options.plant == Some(Plant::PresumedStopped) || !self.0.is_silent() && !self.0.brick.is_running()
     }
 
     fn connection(&self) -> u64 {

@@ -23,7 +23,6 @@ use crate::brick::Brick;
 use crate::growth::check;
 use crate::growth::process::Shelf;
 use crate::link::Link;
-use crate::plant::Plant;
 use crate::replicas::Replicas;
 use crate::witness::{VOLUME, bricks_of, member};
 
@@ -48,7 +47,6 @@ pub(crate) struct VolumeAdmin {
     pub(crate) reconnect: Option<Reconnect>,
     /// [`crate::actor::Stage::has_shrunk`]
     pub(crate) has_shrunk: Arc<AtomicBool>,
-    pub(crate) plant: Option<Plant>,
 }
 
 impl VolumeAdmin {
@@ -148,8 +146,7 @@ impl VolumeAdmin {
     /// One process `mortar rebalance`.
     async fn mover(&self, number: usize, job: Job, links: &[Arc<Link>]) -> Result<Progress, String> {
         let text = volgen::rebalance(&self.volume.pool.volume()).ok_or("pool: the volume has no mover's volfile")?;
-        let user = if self.plant == Some(Plant::LoneMover) { GraphUser::Client } else { GraphUser::Mover };
-        let graph = self.volume.graph(&text, user, MOVING + number, links);
+        let graph = self.volume.graph(&text, GraphUser::Mover, MOVING + number, links);
         let volume = Volume::of(&graph).ok_or("pool: the volume is not distributed")?;
         let control = JobControl::new(job.mode, false);
         crawl::run(job, volume, Arc::clone(&control)).await;

@@ -37,9 +37,9 @@ fn the_rules_hold_while_the_volume_grows_and_shrinks() {
 #[test]
 fn a_mover_whose_server_is_cut_off_does_not_split_two_replicas() {
     let faults = FaultSet { partition: true, isolation: true, ..FaultSet::NONE };
-    let (setup, seeds) = (Setup { faults, caches: false, leads: false, ..with(Rule::Grows) }, 15..25);
-    let planted = |seed| Setup { seed, plant: Some(Plant::LoneMover), ..setup };
-    assert!(seeds.clone().any(|seed| run(&planted(seed)).failure.is_some()), "no seed reaches the case");
+    let (setup, seeds) = (Setup { faults, caches: false, leads: false, ..with(Rule::Grows) }, [31, 65, 87]);
+    let planted = |seed| Setup { seed, plant: Some(Plant::PresumedStopped), ..setup };
+    assert!(seeds.into_iter().any(|seed| run(&planted(seed)).failure.is_some()), "no seed reaches the case");
     check(setup, seeds);
 }
 
@@ -78,7 +78,7 @@ fn no_line_is_appended_by_the_size_of_a_stale_copy() {
 #[test]
 fn a_copy_that_is_healed_while_the_file_is_open_gets_its_size() {
     cov_mark::check!(healed_copy_misses_attributes);
-    check(SHARDED_LOG, [27, 87]);
+    check(SHARDED_LOG, [17, 168]);
 }
 
 #[test]
@@ -95,8 +95,10 @@ fn no_mount_misses_a_directory_on_the_new_set() {
 #[test]
 fn a_mover_that_has_lost_one_lock_does_not_wait_for_a_writer_that_waits_for_it() {
     cov_mark::check!(writers_go_on_before_a_late_unlink);
-    check(Setup { operations: 15, ..with(Rule::Locks) }, [130_005]);
-    check(Setup { operations: 15, ..with(Rule::Grows) }, [101_001]);
+    // These seeds have no witness. The plant lets the mover go on without a brick, as a witness would.
+    let plant = Some(Plant::PresumedStopped);
+    check(Setup { operations: 15, plant, ..with(Rule::Locks) }, [130_005]);
+    check(Setup { operations: 15, plant, ..with(Rule::Grows) }, [101_001]);
 }
 
 #[test]

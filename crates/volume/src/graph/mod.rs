@@ -8,7 +8,7 @@ mod build;
 mod kind;
 pub mod lead;
 mod leave;
-pub mod mover;
+mod mover;
 mod overrides;
 mod wait;
 mod wiring;

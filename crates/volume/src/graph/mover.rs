@@ -10,24 +10,9 @@ use mortar_replicate::{Options, Witness};
 use mortar_types::fop::Statfs;
 use mortar_types::{Context, Errno, Fops, Gfid, Pid, SubvolId};
 
-use super::{Graph, Redundancy};
-
 /// The witness for a mover; `None` if the set cannot split.
 pub(super) fn mover_witness(options: &Options, bricks: &[Arc<dyn Fops>]) -> Option<Arc<dyn Witness>> {
     options.can_split().then(|| Arc::new(MoverWitness { bricks: bricks.to_vec() }) as Arc<dyn Witness>)
-}
-
-/// The bricks of all sets that can split.
-pub fn needed_bricks(graph: &Graph) -> Vec<Arc<dyn Fops>> {
-    let splitting = graph.sets().iter().filter(|set| match &set.redundancy {
-        Redundancy::Replicas { layer, .. } => layer.options().can_split(),
-    });
-    splitting.flat_map(|set| set.children.iter().cloned()).collect()
-}
-
-/// Whether this process has lost a brick that others may still use.
-pub fn is_out_of_reach(brick: &dyn Fops) -> bool {
-    !brick.is_up() && !brick.is_stopped()
 }
 
 struct MoverWitness {

@@ -44,6 +44,9 @@ impl Directories {
         if ctx.takes_volfiles && found.is_torn() {
             return Err(Failure::outdated());
         }
+        if set.spares_repairs(ctx) {
+            return Ok(View { is_spared: found.missing > 0 || found.unlaid > 0, ..view });
+        }
         let (gfid, root) = (view.gfid, internal(ctx));
         let mut view = view;
         if found.missing > 0

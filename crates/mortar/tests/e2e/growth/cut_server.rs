@@ -1,4 +1,4 @@
-//! A rebalance lacks a brick of two servers without a witness. Each server has a brick of both replica sets.
+//! One of two servers without a witness is cut off while the volume grows. Each server has a brick of both replica sets.
 
 use std::time::Duration;
 
@@ -58,6 +58,23 @@ fn mail_outlasts_a_cut() -> Result<()> {
     Ok(())
 }
 
+fn removals_outlast_a_reader() -> Result<()> {
+    let lab = with_second_set()?;
+    let (gfs2, kolab) = (lab.host("gfs2"), lab.host("kolab"));
+    cluster::mount_at(&lab, "gfs2", SPOOL)?;
+    gfs2.ok(CUT)?;
+    let seen = gfs2.ok_within(PATIENCE, &format!("find {SPOOL}/user -type f | wc -l"))?;
+    ensure!(seen == format!("{MAILS}\n"), "the reader has seen {seen} mails");
+    let changes = "rm -r 1 2 && mkdir 3/new && echo mail >3/new/mail && mv 3/new 4/cur && sync . 3 4/cur";
+    kolab.ok_within(PATIENCE, &format!("cd {SPOOL}/user && {changes}"))?;
+    gfs2.ok("nft delete table ip cut")?;
+    cluster::healed(&lab, PATIENCE)?;
+    cluster::mount_at(&lab, "gfs1", SPOOL)?;
+    let left = lab.host("gfs1").ok(&format!("cd {SPOOL}/user && find * -type d | sort && cat 4/cur/new/mail"))?;
+    ensure!(left == "3\n3/cur\n4\n4/cur\n4/cur/new\nmail\n", "{left}");
+    Ok(())
+}
+
 fn goes_on_without_a_stopped_brick() -> Result<()> {
     let lab = with_second_set()?;
     lab.host("gfs1").ok(&format!("gluster volume reset-brick imap0 gfs2:{BRICK} start"))?;
@@ -67,10 +84,20 @@ fn goes_on_without_a_stopped_brick() -> Result<()> {
     Ok(())
 }
 
+fn with_nft() -> Vec<Need> {
+    [&needs::LAB[..], &[Need::Program("nft", "nftables")]].concat()
+}
+
+#[test]
+fn a_reader_on_a_server_that_is_cut_off_brings_no_directory_back() {
+    if needs::met("a_reader_on_a_server_that_is_cut_off_brings_no_directory_back", &with_nft()) {
+        cluster::must(removals_outlast_a_reader());
+    }
+}
+
 #[test]
 fn a_server_that_is_cut_off_moves_no_files() {
-    let wanted = [&needs::LAB[..], &[Need::Program("nft", "nftables")]].concat();
-    if needs::met("a_server_that_is_cut_off_moves_no_files", &wanted) {
+    if needs::met("a_server_that_is_cut_off_moves_no_files", &with_nft()) {
         cluster::must(mail_outlasts_a_cut());
     }
 }
