@@ -49,7 +49,8 @@ impl Lookups {
         else {
             return false;
         };
-        let (root, gfid) = (internal(ctx), found.reply.stat.gfid);
+        // This repair is never spared: under two names, a mail could be taken twice.
+        let (root, gfid) = (Context { only_reads: false, ..internal(ctx) }, found.reply.stat.gfid);
         match Box::pin(self.remove_old_name(&root, gfid, at, &old, &new)).await {
             // One of the directories is gone, and with it one of the names.
             Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {

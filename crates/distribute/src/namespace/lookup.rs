@@ -225,11 +225,11 @@ impl Lookups {
                 }
                 let place = (request.parent, request.name.clone());
                 let replies = match hashed {
-                    Some(home) => {
+                    Some(home) if !set.spares_repairs(ctx) => {
                         let root = internal(ctx);
                         self.directories.without_rivals(&root, &set, home, (place.0, &place.1), replies).await
                     }
-                    None => replies,
+                    _ => replies,
                 };
                 self.found_directory(ctx, (set, hashed), generation, begun, Some(place), replies).await
             }
@@ -295,6 +295,9 @@ impl Lookups {
             held = None;
         }
         let replies = look_everywhere(ctx, set, request, None).await;
+        if set.spares_repairs(ctx) {
+            held = None;
+        }
         let mut replies = former_names::without_former_names(ctx, set, (request.parent, &request.name), replies).await;
         if let Some(at) = replaced::left_at(&replies, (parent, name)) {
             if held.is_some()
@@ -339,7 +342,7 @@ impl Lookups {
                 if held.is_some() && findings.pointer == Pointer::Replace && linked == Some(reply.stat.gfid) {
                     // In place: while a settled directory lacks the link file, other lookups do not find the file.
                     drop(links::point_to(&root, set.get(hashed), reply.stat.gfid, set.get(at)).await);
-                } else if held.is_some() && !(dir.set.spares_repairs(ctx) && self.directories.may_be_misplaced(dir)) {
+                } else if held.is_some() {
                     mend_pointer(&root, set.get(hashed), (parent, name), findings.pointer, &reply.stat, set.get(at))
                         .await;
                 }
@@ -380,9 +383,12 @@ impl Lookups {
         let Some(view) = View::new(replies, home) else { return Err(Errno::ESTALE.into()) };
         let place = place_for_heal(ctx, &set, &view, place).await;
         let is_missing_at_home = home.is_some_and(|home| view.layout.slots()[home] == LayoutSlot::Missing);
-        // Whether the name exists at all depends on the heal then.
-        let healing = &Context { only_reads: ctx.only_reads && !is_missing_at_home, ..ctx.clone() };
-        let view = self.directories.heal(healing, &set, place.as_ref(), view, Heals::WithParents).await?;
+        if let Some(home) = home.filter(|_| is_missing_at_home && set.spares_repairs(ctx))
+            && Box::pin(self.directories.has_other_name(&internal(ctx), set.get(home), &view)).await
+        {
+            return Err(Errno::ENOENT.into());
+        }
+        let view = self.directories.heal(ctx, &set, place.as_ref(), view, Heals::WithParents).await?;
         // The heal may have finished a rename that a dead client had begun, and so have taken this name away.
         if let Some((parent, name)) = place.clone().filter(|_| is_missing_at_home) {
             let replies = look_everywhere(ctx, &set, &Lookup { parent, name, ..nameless(Gfid::NULL) }, None).await;

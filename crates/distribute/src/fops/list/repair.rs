@@ -27,7 +27,7 @@ impl Listings {
             let (missing, shared) = (listing.take_missing(), std::mem::take(&mut listing.shared));
             (missing, shared, listing.take_unlinked(), listing.unlisted.clone(), listing.is_whole)
         };
-        let root = &Context::internal(Context::default().pid);
+        let root = &Context { only_reads: true, ..Context::internal(Context::default().pid) };
         // During a rebalance, lookups need no link files.
         let needs_links = unlisted.is_empty() && !self.directories.may_be_moving(dir);
         let mut is_sound = is_whole && needs_links;
@@ -46,6 +46,7 @@ impl Listings {
                 Err(failure) => is_sound &= failure.errno == Errno::ENOENT,
             }
         }
+        is_sound &= !dir.set.spares_repairs(root);
         if is_sound && dir.crashed == Crashed::Healed && dir.generation == self.members.generation() {
             self.forget_crash(root, dir).await;
         }

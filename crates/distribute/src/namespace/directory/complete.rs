@@ -13,7 +13,7 @@ use super::{Directories, Heals, name_apart, place_on};
 use crate::namespace::heal;
 use crate::namespace::heal::{layout_locks, view_commit};
 use crate::namespace::view::{View, directory_in};
-use crate::state::subvols::{Replies, Subvols};
+use crate::state::subvols::{Replies, Subvol, Subvols};
 use crate::steps::ask::{first_page, gfid_of, is_any_unconfirmed, look_everywhere, nameless};
 use crate::steps::lock::LockRequest;
 use crate::steps::own_requests::{internal, internal_xdata, new_directory_xdata};
@@ -227,6 +227,10 @@ impl Directories {
                 _ => Box::pin(self.make_missing(root, set, (*parent, name), gfid, Heals::Nothing)).await,
             };
         }
+        // A brick may have been lost since the heal began.
+        if set.spares_repairs(root) {
+            return Ok(Some(View { is_spared: true, ..view }));
+        }
         // The model may lie on a subvolume that has left the volume, and has missed the directory's removal.
         if self.members.is_retired.load(Ordering::Relaxed) {
             cov_mark::hit!(replaced_layer_makes_no_directory);
@@ -264,6 +268,12 @@ impl Directories {
         heal::copy_xattrs(timeless, set, gfid, keeper, missing).await;
         let replies = look_everywhere(root, set, &nameless(gfid), None).await;
         Ok(View::new(replies, None))
+    }
+
+    /// Whether a heal would take the name of `view` away, because its hashed subvolume `home` knows of a rename.
+    pub(crate) async fn has_other_name(&self, root: &Context, home: &Arc<Subvol>, view: &View) -> bool {
+        let Some((parent, name)) = place_on(root, home, view.gfid).await else { return false };
+        !self.is_disowned(root, (parent, &name), view).await
     }
 
     /// Whether the subvolume to which another name of a directory hashes has it under the name of `view` instead. After a

@@ -75,6 +75,22 @@ fn removals_outlast_a_reader() -> Result<()> {
     Ok(())
 }
 
+/// As after a heal that the cut has interrupted: each removed directory is left on only one brick of `gfs2`.
+fn a_reader_leaves_leftovers_alone() -> Result<()> {
+    let lab = with_second_set()?;
+    let gfs2 = lab.host("gfs2");
+    lab.host("gfs1").ok(START)?;
+    Job::Grow.completed(&lab, REBALANCE_LIMIT)?;
+    lab.host("kolab").ok(&format!("cd {SPOOL}/user && mkdir $(seq 11 26) && sync ."))?;
+    cluster::mount_at(&lab, "gfs2", SPOOL)?;
+    gfs2.ok(CUT)?;
+    gfs2.ok("cd /srv/gfs/second/user && rmdir $(seq 11 26)")?;
+    gfs2.ok_within(PATIENCE, &format!("cd {SPOOL}/user && ls -l && (stat $(seq 11 26); true)"))?;
+    let left = gfs2.ok("ls /srv/gfs/second/user")?;
+    ensure!(left == "1\n2\n3\n4\n", "the reader has made directories: {left}");
+    Ok(())
+}
+
 fn goes_on_without_a_stopped_brick() -> Result<()> {
     let lab = with_second_set()?;
     lab.host("gfs1").ok(&format!("gluster volume reset-brick imap0 gfs2:{BRICK} start"))?;
@@ -92,6 +108,7 @@ fn with_nft() -> Vec<Need> {
 fn a_reader_on_a_server_that_is_cut_off_brings_no_directory_back() {
     if needs::met("a_reader_on_a_server_that_is_cut_off_brings_no_directory_back", &with_nft()) {
         cluster::must(removals_outlast_a_reader());
+        cluster::must(a_reader_leaves_leftovers_alone());
     }
 }
 
