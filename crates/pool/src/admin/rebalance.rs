@@ -189,8 +189,9 @@ fn agreed(task: &Task, part: &NodePart, said: Option<Progress>) -> Progress {
         progress.state = api_state(part.state);
         progress.eta_s = None;
         (progress.files_per_s, progress.bytes_per_s) = (0.0, 0.0);
-    } else if progress.state.is_final() {
-        // The pool has not recorded the end yet. A command that relies on "completed" would be refused until it has.
+    } else if progress.state.is_final() || progress.state == RebalanceState::NotStarted {
+        // The pool has not recorded the end yet: a command that relies on "completed" would be refused until it has. Or
+        // the process is starting: `gluster` would show no row for it, which scripts take for the end.
         progress.state = RebalanceState::InProgress;
     }
     progress
@@ -218,4 +219,29 @@ pub(super) fn listed(volume: &Volume) -> Vec<ApiTask> {
         paused: task.paused,
         bricks: leaving.map(|brick| BrickRef { host: brick.host.clone(), path: brick.path.clone() }).collect(),
     }]
+}
+
+#[cfg(test)]
+mod tests {
+    use mortar_logic::pool::TaskState;
+
+    use super::*;
+
+    #[test]
+    fn a_part_is_in_progress_from_the_start_of_the_job_until_the_pool_has_its_end() {
+        let task = Task {
+            id: Uuid::nil(),
+            mode: TaskMode::Rebalance,
+            path: None,
+            dry_run: false,
+            paused: false,
+            state: TaskState::InProgress,
+            nodes: [].into(),
+            reset_by: None,
+        };
+        for state in [RebalanceState::NotStarted, RebalanceState::InProgress, RebalanceState::Completed] {
+            let said = Progress { state, ..Progress::new(Mode::Rebalance) };
+            assert_eq!(agreed(&task, &NodePart::default(), Some(said)).state, RebalanceState::InProgress, "{state:?}");
+        }
+    }
 }
