@@ -78,6 +78,20 @@ pub fn draw_with_new_disk(seed: u64) -> Setup {
     draw_for(pair, seed, rng)
 }
 
+/// As [`draw`], on two replica sets of two copies without a witness: the main use case after its growth.
+pub fn draw_without_witness(seed: u64) -> Setup {
+    let mut rng = Rng::new(!seed);
+    loop {
+        // Growth and shrinking are what one set lacks.
+        let first = if rng.chance(40) { Event::Admin } else { Event::ALL[rng.index(Event::ALL.len())] };
+        let pair = [first, Event::ALL[rng.index(Event::ALL.len())]];
+        let setup = Setup { unwitnessed: true, ..draw_for(pair, seed, rng.fork()) };
+        if setup.scenario == Scenario::TwoByTwo && is_promised(&setup, pair) {
+            return setup;
+        }
+    }
+}
+
 fn draw_for(pair: [Event; 2], seed: u64, mut rng: Rng) -> Setup {
     let faults = FaultSet { pair: Some(pair), ..pair[0].added_to(pair[1].added_to(FaultSet::NONE)) };
     loop {
@@ -113,12 +127,10 @@ fn draw_for(pair: [Event; 2], seed: u64, mut rng: Rng) -> Setup {
 fn is_promised(setup: &Setup, pair: [Event; 2]) -> bool {
     let takes_both_copies = |event: &Event| matches!(event, Event::Blackout | Event::Outage | Event::PauseMount);
     let is_harmless = |event: &Event| matches!(event, Event::KillMount | Event::Admin);
-    let survives = match setup.scenario {
-        Scenario::Distribute => false,
-        // Two members without a third must not lose their copies in turn.
-        Scenario::Replicate2 => !pair.iter().any(takes_both_copies) || pair.iter().any(is_harmless),
-        _ => true,
-    };
+    // Two members without a third must not lose their copies in turn.
+    let has_third = setup.scenario != Scenario::Replicate2 && !setup.unwitnessed;
+    let survives = setup.scenario != Scenario::Distribute
+        && (has_third || !pair.iter().any(takes_both_copies) || pair.iter().any(is_harmless));
     // The other rules wait for the processes of a dead mount.
     let outlives_a_mount = setup.rule.is_none_or(Rule::syncs) && !setup.patient;
     survives && (outlives_a_mount || !pair.contains(&Event::KillMount))

@@ -111,6 +111,8 @@ pub struct Setup {
     pub leads: bool,
     /// Bricks keep no list of their last changes, like GlusterFS's.
     pub unlisted: bool,
+    /// [`Scenario::TwoByTwo`] has no witness. Otherwise the seed decides.
+    pub unwitnessed: bool,
     /// Clients run the pool's volfiles, and an admin changes the volume meanwhile.
     pub managed: bool,
     /// The volume has `features.shard`. Needs `managed`.
@@ -136,6 +138,7 @@ impl Setup {
         folders: false,
         leads: false,
         unlisted: false,
+        unwitnessed: false,
         managed: false,
         sharded: false,
         patient: false,

@@ -136,7 +136,9 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
     // Without a witness, a brick that was away before a blackout may come back first and serve old names.
     let needs_witness = setup.rule.is_some() && setup.faults.blackout && (setup.faults.kill || setup.faults.partition);
     let is_witnessed = setup.scenario == Scenario::Witness
-        || setup.scenario == Scenario::TwoByTwo && (rng.chance(50) || needs_witness || setup.faults.pair.is_some());
+        || setup.scenario == Scenario::TwoByTwo
+            && !setup.unwitnessed
+            && (rng.chance(50) || needs_witness || setup.faults.pair.is_some());
     let sets = if setup.managed { 1 } else { setup.scenario.sets() };
     let pool = Pool::new(setup.scenario, sets, &net, trace).map_err(|error| error.to_string())?;
     if setup.scenario.bricks() == 2 {

@@ -30,7 +30,9 @@ struct Arguments {
     shrink: bool,
     marks: bool,
     pairs: bool,
-    new_disk: bool,
+    /// With `pairs`: the flag that was given, and how it chooses the setup of a seed.
+    flag: &'static str,
+    draw: fn(u64) -> Setup,
     /// Seeds whose pair lacks this event are skipped.
     event: Option<Event>,
     /// The seed that chooses volume, work and events for all runs.
@@ -39,7 +41,7 @@ struct Arguments {
 
 impl Arguments {
     fn setup_of(&self, seed: u64) -> Setup {
-        let draw = if self.new_disk { pair::draw_with_new_disk } else { pair::draw };
+        let draw = self.draw;
         let setup = if self.pairs { draw(self.like.unwrap_or(seed)) } else { self.setup };
         Setup { seed, with_text: self.setup.with_text, ..setup }
     }
@@ -140,7 +142,7 @@ fn tell(arguments: &Arguments, seed: u64, failure: &str, told: usize) {
     let plant = if let Some(rule) = setup.rule { format!("{plant} --rule {}", rule.name()) } else { plant };
     if let Some([first, second]) = setup.faults.pair {
         println!("seed {seed} ({first:?} and {second:?}, {}{plant}): {failure}", setup.scenario.name());
-        let pairs = if arguments.new_disk { "--new-disk" } else { "--pairs" };
+        let pairs = arguments.flag;
         let like = arguments.like.map(|like| format!(" --like {like}")).unwrap_or_default();
         return println!("  again: cargo run -p mortar-sim -- {pairs}{like} --seeds {seed}..{} --trace", seed + 1);
     }
@@ -167,13 +169,14 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
         shrink: false,
         marks: false,
         pairs: false,
-        new_disk: false,
+        flag: "--pairs",
+        draw: pair::draw,
         event: None,
         like: None,
     };
     let mut choice = None;
     while let Some(word) = words.next() {
-        if !["--pairs", "--new-disk", "--event", "--like", "--seeds", "--jobs", "--marks", "--trace"]
+        if !["--pairs", "--new-disk", "--no-witness", "--event", "--like", "--seeds", "--jobs", "--marks", "--trace"]
             .contains(&word.as_str())
         {
             choice = Some(word.clone());
@@ -215,7 +218,13 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             "--leads" => arguments.setup.leads = true,
             "--trace" => arguments.setup.with_text = true,
             "--pairs" => arguments.pairs = true,
-            "--new-disk" => (arguments.pairs, arguments.new_disk) = (true, true),
+            "--new-disk" => {
+                (arguments.pairs, arguments.flag, arguments.draw) = (true, "--new-disk", pair::draw_with_new_disk as _)
+            }
+            "--no-witness" => {
+                (arguments.pairs, arguments.flag, arguments.draw) =
+                    (true, "--no-witness", pair::draw_without_witness as _)
+            }
             "--event" => {
                 let value = value()?;
                 let event = Event::ALL.into_iter().find(|event| format!("{event:?}") == value);

@@ -23,6 +23,8 @@ impl Faults {
         let (first, copies) = (self.rng.index(self.bricks.len()), self.scenario.bricks());
         let second = match self.scenario {
             Scenario::Replicate2 => first,
+            // The same server, which has a copy of each set.
+            Scenario::TwoByTwo if self.witness.is_none() => first % copies + copies * self.rng.index(2),
             _ if self.rng.chance(70) => first - first % copies + self.rng.index(copies),
             _ => self.rng.index(self.bricks.len()),
         };
