@@ -6,7 +6,8 @@
 //! longer than that.
 //!
 //! Without a witness, a client asks at the same places whether a new brick doubts the copies that are left
-//! ([`crate::Newcomers`]).
+//! ([`crate::Newcomers`]). And work that no user has asked for must not split the copies: neither a mover's
+//! ([`WithinReach`]) nor a reader's repair ([`Context::only_reads`]).
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,12 +18,12 @@ use mortar_logic::replicate::quorum::Quorum;
 use mortar_logic::replicate::verdict::{Answer, Mark, Verdict};
 use mortar_set::all_children::Replies;
 use mortar_set::children::Children;
-use mortar_types::fop::LockType;
-use mortar_types::{ChildSet, Errno, Fops, Outcome, Request, SubvolId, SubvolMap, keys};
+use mortar_types::fop::{LockType, Statfs};
+use mortar_types::{ChildSet, Context, Errno, Fops, Gfid, Outcome, Pid, Request, SubvolId, SubvolMap, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::Newcomers;
+use crate::{Newcomers, Options};
 
 /// How long a fence is believed without asking again. Lifting a fence waits longer than this between its two steps.
 pub const BELIEVED_FOR: Duration = Duration::from_secs(2);
@@ -40,6 +41,46 @@ pub trait Witness: Send + Sync {
     fn abstains(&self) -> bool {
         false
     }
+
+    /// How long a fence holds without asking again.
+    fn believed_for(&self) -> Duration {
+        BELIEVED_FOR
+    }
+}
+
+/// Stands in for a witness where the copies can split: it leaves out no brick that other clients may be using alone.
+///
+/// A mover runs on a server, and still reaches that server's bricks when the server is cut off. It would move their old
+/// files while the mounts change the other copies.
+pub struct WithinReach {
+    bricks: Vec<Arc<dyn Fops>>,
+}
+
+impl WithinReach {
+    /// `None` if the set cannot split.
+    pub fn new(options: &Options, bricks: &[Arc<dyn Fops>]) -> Option<Self> {
+        options.can_split().then(|| Self { bricks: bricks.to_vec() })
+    }
+}
+
+#[async_trait]
+impl Witness for WithinReach {
+    async fn fence(&self, child: SubvolId) -> Result<(), Errno> {
+        let brick = &self.bricks[child.0];
+        if brick.is_stopped() {
+            return Ok(());
+        }
+        // A brick that is full or sick still answers. `is_up` cannot tell that: calls fail before their connection's end is noted.
+        match brick.fop(&Context::internal(Pid::REBALANCE), Statfs { gfid: Gfid::ROOT, xdata: None }).await {
+            Err(failure) if matches!(failure.errno, Errno::ENOTCONN | Errno::ETIMEDOUT) => Err(Errno::ENOTCONN),
+            _ => Ok(()),
+        }
+    }
+
+    /// Nothing keeps a brick within reach.
+    fn believed_for(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// What the witness has last said about a child.
@@ -55,17 +96,21 @@ pub(crate) struct Fences {
     marks: Keys,
     newcomers: Newcomers,
     witness: OnceLock<Arc<dyn Witness>>,
+    /// Decides about the repairs of readers.
+    for_readers: Option<WithinReach>,
     rulings: Mutex<SubvolMap<Option<Ruling>>>,
     /// Held while the witness is asked.
     asking: tokio::sync::Mutex<()>,
 }
 
 impl Fences {
-    pub(crate) fn new(children: Arc<Children>, marks: Keys) -> Self {
+    pub(crate) fn new(children: Arc<Children>, options: &Options) -> Self {
         let bricks = SubvolMap::from_fn(children.len(), |id| Arc::clone(children.get(id)));
         let rulings = Mutex::new(SubvolMap::filled(children.len(), None));
-        let (newcomers, asking) = Default::default();
-        Self { children, bricks, marks, newcomers, witness: OnceLock::new(), rulings, asking }
+        let (newcomers, witness, asking) = Default::default();
+        let all: Vec<_> = bricks.iter().map(|(_, brick)| Arc::clone(brick)).collect();
+        let for_readers = WithinReach::new(options, &all);
+        Self { children, bricks, marks: options.keys.clone(), newcomers, witness, for_readers, rulings, asking }
     }
 
     /// The children that are not known to have been filled.
@@ -93,9 +138,12 @@ impl Fences {
     }
 
     /// Before an operation: fences the children that cannot take part.
-    pub(crate) async fn fence_missing(&self, request: &Request) -> Outcome<()> {
+    pub(crate) async fn fence_missing(&self, ctx: &Context, request: &Request) -> Outcome<()> {
         if ends_something(request) {
             return Ok(());
+        }
+        if request.kind().is_change() {
+            self.check_repair(ctx, self.children.everybody().minus(self.children.up())).await?;
         }
         self.fence_all_but(self.children.up()).await
     }
@@ -119,9 +167,12 @@ impl Fences {
 
     /// Returns the verdict on a change, once the children that it leaves out are fenced. If one must not be fenced, the
     /// change is in doubt, and no copy is accused. `gone`: the children from which another client has removed the inode.
-    pub(crate) async fn confirm(&self, verdict: Verdict, replies: &Replies, gone: ChildSet) -> Verdict {
+    pub(crate) async fn confirm(&self, ctx: &Context, verdict: Verdict, replies: &Replies, gone: ChildSet) -> Verdict {
         let fenced = match verdict.mark {
-            Mark::Accuse(missed) => self.fence(missed.minus(gone)).await,
+            Mark::Accuse(missed) => match self.check_repair(ctx, missed.minus(gone)).await {
+                Ok(()) => self.fence(missed.minus(gone)).await,
+                refused => refused,
+            },
             Mark::Clean | Mark::StayDirty => self.fence_all_but(answered(replies).or(gone)).await,
         };
         match fenced {
@@ -155,6 +206,15 @@ impl Fences {
         Ok(())
     }
 
+    /// Fails if the change is a reader's repair, and other clients may be using one of `left_out` alone.
+    async fn check_repair(&self, ctx: &Context, left_out: ChildSet) -> Outcome<()> {
+        let Some(reach) = self.for_readers.as_ref().filter(|_| ctx.only_reads) else { return Ok(()) };
+        for id in left_out.iter() {
+            reach.fence(id).await.map_err(|_| Quorum::ERRNO)?;
+        }
+        Ok(())
+    }
+
     async fn check_doubts(&self, absent: ChildSet) -> Outcome<()> {
         let members = self.children.everybody().minus(absent);
         let is_allowed = || self.newcomers.allow(&self.bricks, members);
@@ -177,7 +237,7 @@ impl Fences {
         }
         let asked = Instant::now();
         let ruling = match witness.fence(id).await {
-            Ok(()) => Ruling { is_fenced: true, until: asked + BELIEVED_FOR },
+            Ok(()) => Ruling { is_fenced: true, until: asked + witness.believed_for() },
             Err(errno) => {
                 tracing::warn!(child = id.0, %errno, layer = %self.children.layer, "work without this brick is not allowed");
                 Ruling { is_fenced: false, until: Instant::now() + REFUSED_FOR }

@@ -80,7 +80,7 @@ use read::pending::IndexStatus;
 use read::{Preference, Reader};
 use scheme::{Fds, KeptLocks};
 
-pub use fence::Witness;
+pub use fence::{WithinReach, Witness};
 pub use healer::HealHook;
 pub use newcomers::Newcomers;
 pub use options::{Options, OptionsError};
@@ -142,7 +142,7 @@ impl Replicate {
         let children = Arc::new(Children::new(options.name.clone(), options.quorum, options.arbiter_count, subvolumes));
         let before = before.map(|before| (&before.upcalls.connections, children.inherit(&before.children)));
         let upwards = Arc::new(Upwards::new(children.any_up()));
-        let fences = Arc::new(Fences::new(Arc::clone(&children), options.keys.clone()));
+        let fences = Arc::new(Fences::new(Arc::clone(&children), &options));
         let reader = reader(&options, &children, &fences, &runtime);
         let (inodes, healer) = (Arc::clone(&reader.copies.inodes), Arc::clone(&reader.copies.healer));
         let (fds, changelogs) = (Arc::clone(&reader.fds), Arc::clone(&reader.copies.changelogs));
@@ -214,7 +214,7 @@ impl Replicate {
         let _changing = if request.kind().is_change() { Some(self.changes.read().await) } else { None };
         // Children that are still connecting for the first time must not be taken for dead.
         self.upcalls.connections.settled.wait().await;
-        self.fences.fence_missing(&request).await?;
+        self.fences.fence_missing(ctx, &request).await?;
         let begun = self.dispatch.filling.prepare(ctx, &mut request).await;
         match (self.route(ctx, request).await, begun) {
             (Err(failure), Some(begun)) => Err(self.dispatch.filling.explain(failure, begun)),

@@ -160,7 +160,8 @@ pub struct Context {
     /// Within a client, on a LOOKUP of a name: the caller will acknowledge a change because of the answer. The answer must
     /// then last as a change does, so that no heal takes it back.
     pub confirms: bool,
-    /// Within `distribute`: the caller changes nothing, so it can do without the repairs that a change would need.
+    /// Within a client: the caller changes nothing. A change with this mark is a repair that can wait, and must not split
+    /// the copies.
     pub only_reads: bool,
     /// Within a client, on a change of attributes: the caller has the lock that `replicate` takes for it, on every brick.
     pub has_lock: bool,

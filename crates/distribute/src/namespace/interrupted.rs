@@ -42,24 +42,35 @@ pub(super) async fn remove_replaced(
     Ok(())
 }
 
+/// What has become of the rename that a file is marked with.
+pub(super) enum Finished {
+    NoRename,
+    /// The file may have lost a name.
+    Tried,
+    /// A reader has left it to the next change of the file ([`crate::state::subvols::Subvols::spares_repairs`]).
+    Spared {
+        /// The old name, if it is certain to go. Under two names, a mail could be taken twice.
+        hidden: Option<Name>,
+    },
+}
+
 impl Lookups {
-    /// Ends the rename that a file is marked with, or waits for its end. Returns whether the file may have lost a name.
-    pub(super) async fn finish_rename(&self, ctx: &Context, found: &Entry) -> bool {
+    /// Ends the rename that a file is marked with, or waits for its end.
+    pub(super) async fn finish_rename(&self, ctx: &Context, found: &Entry) -> Finished {
         let (Some(Mark { new, old: Some(old), .. }), Some(at)) = (Mark::of(found.reply.xdata.as_ref()), &found.cached)
         else {
-            return false;
+            return Finished::NoRename;
         };
-        // This repair is never spared: under two names, a mail could be taken twice.
-        let (root, gfid) = (Context { only_reads: false, ..internal(ctx) }, found.reply.stat.gfid);
+        let (root, gfid) = (internal(ctx), found.reply.stat.gfid);
         match Box::pin(self.remove_old_name(&root, gfid, at, &old, &new)).await {
             // One of the directories is gone, and with it one of the names.
             Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
                 Mark::clear(&root, at, gfid).await;
             }
             Err(failure) => tracing::debug!(%gfid, errno = %failure.errno, "a rename is left to a later lookup"),
-            Ok(()) => {}
+            Ok(finished) => return finished,
         }
-        true
+        if self.members.set().spares_repairs(ctx) { Finished::Spared { hidden: None } } else { Finished::Tried }
     }
 
     async fn remove_old_name(
@@ -69,19 +80,22 @@ impl Lookups {
         at: &Arc<Subvol>,
         old: &Name,
         new: &Name,
-    ) -> Outcome<()> {
+    ) -> Outcome<Finished> {
         let (old_dir, new_dir) = (self.directories.get(root, old.0).await?, self.directories.get(root, new.0).await?);
         let (old_home, new_home) =
             (old_dir.set.get(old_dir.home_of(&old.1)?), new_dir.set.get(new_dir.home_of(&new.1)?));
         // This removes the replaced file.
         let lookup = Lookup { parent: new.0, name: new.1.clone(), ..nameless(Gfid::NULL) };
-        self.find_everywhere(root, &lookup, &new_dir, None).await?;
+        let shown = self.find_everywhere(root, &lookup, &new_dir, None).await?.reply.stat.gfid;
         let asks = [LockRequest::namespace(old_home, old.0, &old.1), LockRequest::namespace(new_home, new.0, &new.1)];
         let held = self.locker.lock(asks.into_iter().flatten().collect::<Vec<_>>()).await?;
         let root = &held.context(root);
         let mark = Mark::of(look_at(root, at, gfid).await?.xdata.as_ref());
         if mark.is_none_or(|mark| (mark.old.as_ref(), &mark.new) != (Some(old), new)) {
-            return Ok(());
+            return Ok(Finished::Tried);
+        }
+        if new_dir.set.spares_repairs(root) {
+            return Ok(Finished::Spared { hidden: (shown == gfid).then(|| old.clone()) });
         }
         let renamed = at.fop(root, Lookup { xdata: ask(None), ..lookup }).await;
         let has_new_name = match &renamed {
@@ -98,6 +112,6 @@ impl Lookups {
             links::unlink_part(root, at, (old.0, &old.1), gfid).await?;
         }
         Mark::clear(root, at, gfid).await;
-        Ok(())
+        Ok(Finished::Tried)
     }
 }

@@ -13,6 +13,7 @@ use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, Su
 use tokio::time::Instant;
 
 use crate::namespace::directory::{Directories, Heals, place_for_heal};
+use crate::namespace::interrupted::Finished;
 use crate::namespace::view::View;
 use crate::namespace::{interrupted, rivals};
 use crate::state::members::Members;
@@ -63,7 +64,15 @@ impl Lookups {
                 let dir = self.directories.read(ctx, request.parent).await?;
                 self.find_in(ctx, request, &dir).await
             }
-            Ok(found) if self.finish_rename(ctx, &found).await => Box::pin(self.find_in(ctx, request, &dir)).await,
+            Ok(found) => match self.finish_rename(ctx, &found).await {
+                Finished::NoRename => Ok(found),
+                Finished::Tried => Box::pin(self.find_in(ctx, request, &dir)).await,
+                Finished::Spared { hidden } => {
+                    // Without a hint, a change of the name looks it up, and so finishes the rename first.
+                    self.memories.names.remove(&name);
+                    return if hidden == Some(name) { Err(Errno::ENOENT.into()) } else { Ok(found) };
+                }
+            },
             outcome => outcome,
         };
         match &outcome {

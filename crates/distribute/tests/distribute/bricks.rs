@@ -81,9 +81,18 @@ impl Volume {
     }
 
     pub(crate) fn client_with(&self, options: Options) -> Client {
+        self.client_over(options, |connection| connection)
+    }
+
+    /// A client that reaches each brick through the layer that `over` puts on its connection.
+    pub(crate) fn client_over(
+        &self,
+        options: Options,
+        over: impl Fn(Arc<DirectConnection>) -> Arc<dyn Fops>,
+    ) -> Client {
         let connections: Vec<_> =
             self.bricks.iter().enumerate().map(|(at, brick)| brick.connect(&format!("v-client-{at}"))).collect();
-        let subvolumes = connections.iter().map(|connection| Arc::clone(connection) as Arc<dyn Fops>).collect();
+        let subvolumes = connections.iter().cloned().map(over).collect();
         let layer = Distribute::new("v-dht", subvolumes, options);
         Client { connections, fops: Arc::clone(&layer) as Arc<dyn Fops>, layer, ctx: Context::default() }
     }

@@ -15,5 +15,6 @@ mod migration;
 mod names;
 mod power_cuts;
 mod removed;
+mod spared;
 
 pub(crate) use mortar_testkit::needs::trusted_xattrs as can_run;

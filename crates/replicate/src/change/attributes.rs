@@ -82,7 +82,8 @@ impl AttributeChanges {
         }
         let terms = Terms { slot: Slot::Metadata, quorum: self.children.quorum, good: Some(good), refused };
         let gone = self.still_lacking(inode.gfid, gone_before.or(gone(&replies)), fd.is_some()).await;
-        let verdict = self.changelogs.fences.confirm(verdict::judge(&outcomes(&replies), &terms), &replies, gone).await;
+        let verdict = verdict::judge(&outcomes(&replies), &terms);
+        let verdict = self.changelogs.fences.confirm(ctx, verdict, &replies, gone).await;
         assert!(
             verdict.accounts_for_all(replies.len()),
             "every copy without the change is accused, or the dirty mark stays"

@@ -160,7 +160,7 @@ impl DataChanges {
         }
         let verdict = verdict::judge(&outcomes(&replies), &terms).with_stale(short, targets.good);
         let lacking = removed.or(gone(&replies));
-        let verdict = self.changelogs.fences.confirm(verdict, &replies, lacking).await;
+        let verdict = self.changelogs.fences.confirm(ctx, verdict, &replies, lacking).await;
         let corrected = stale_stat::correct(&self.copies, ctx, &inode, &mut replies, lacking).await;
         let is_synced = keep_sync_of_all(&mut replies, &verdict);
         let kind = if is_synced { BurstChange::Write { durable: true } } else { kind };

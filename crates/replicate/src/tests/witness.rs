@@ -8,11 +8,11 @@ use mortar_fakes::Fault;
 use mortar_logic::replicate::quorum::Quorum;
 use mortar_set::SetLayer as _;
 use mortar_types::fop::{Opendir, Readdirp, Stat};
-use mortar_types::{Errno, FopKind, Gfid, Request, SubvolId};
+use mortar_types::{Errno, FopKind, Fops, Gfid, Request, SubvolId};
 use parking_lot::Mutex;
 
 use super::{PENDING, Volume};
-use crate::Witness;
+use crate::{WithinReach, Witness};
 
 /// A witness that grants every fence and records the fenced children.
 #[derive(Default)]
@@ -217,4 +217,47 @@ async fn a_directory_that_a_new_brick_lacks_is_not_gone_when_the_old_brick_dies_
         let errno = failure.map(|failure| failure.errno);
         assert_eq!(errno, Some(Errno::ENOTCONN), "{kind:?}, if the brick dies at its call {last_call}");
     }
+}
+
+/// Without a witness, the second brick is cut off at each step of the repair in turn, and before it.
+#[tokio::test(start_paused = true)]
+async fn a_readers_repair_accuses_no_brick_that_is_out_of_reach() {
+    for change in [FopKind::Mkdir, FopKind::Setattr] {
+        for step in 0.. {
+            let volume = Volume::new(2);
+            let mut reader = volume.client();
+            reader.look_at(Gfid::ROOT).await;
+            reader.ctx.only_reads = true;
+            let mut calls = 0..;
+            volume.bricks[1].set_plan(move |_| if calls.next() == Some(step) { Fault::Die } else { Fault::None });
+            let repair = async |name| match change {
+                FopKind::Mkdir => reader.mkdir(Gfid::ROOT, name).await.map(drop),
+                _ => reader.chmod(Gfid::ROOT, 0o700).await.map(drop),
+            };
+            let first = repair("first").await;
+            let accusation = volume.counters(0, &[], PENDING[1]);
+            assert!(!accusation.contains('1'), "{change:?} at step {step}: {accusation}");
+            if first.is_ok() {
+                assert!(step > 1, "{change:?} needs a lock and the change itself");
+                break;
+            }
+            assert_eq!(repair("second").await.unwrap_err().errno, Quorum::ERRNO);
+            assert!(volume.bricks[0].at(&["second"]).is_none());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mover_leaves_out_a_full_brick_only_while_it_answers() {
+    let volume = Volume::new(2);
+    let mover = volume.client();
+    let bricks: Vec<_> = volume.bricks.iter().map(|brick| brick.connect() as Arc<dyn Fops>).collect();
+    mover.layer.set_witness(Arc::new(WithinReach::new(mover.layer.options(), &bricks).unwrap()));
+    let at_mkdir = |fault| {
+        volume.bricks[1].set_plan(move |call| if call.request.kind() == FopKind::Mkdir { fault } else { Fault::None });
+    };
+    at_mkdir(Fault::Fail(Errno::ENOSPC));
+    mover.mkdir(Gfid::ROOT, "full").await.unwrap();
+    at_mkdir(Fault::Die);
+    assert_eq!(mover.mkdir(Gfid::ROOT, "cut").await.unwrap_err().errno, Quorum::ERRNO);
 }

@@ -13,7 +13,7 @@ use mortar_client::{BrickClient, Identity, Options as ClientOptions, OptionsErro
 use mortar_distribute::{self as distribute, Distribute};
 use mortar_logic::values::{byte_size, is_on};
 use mortar_replicate::witness;
-use mortar_replicate::{self as replicate, Replicate};
+use mortar_replicate::{self as replicate, Replicate, WithinReach};
 use mortar_shard::{self as shard, Shard};
 use mortar_types::Fops;
 use mortar_wire::volfile::{Volfile, VolfileVolume};
@@ -242,7 +242,7 @@ impl Builder<'_> {
         let witness = match user {
             GraphUser::Client => pool,
             GraphUser::Lead => super::lead::lead_witness(&options, pool),
-            GraphUser::Mover => pool.or_else(|| super::mover::mover_witness(&options, &children)),
+            GraphUser::Mover => pool.or_else(|| Some(Arc::new(WithinReach::new(&options, &children)?))),
         };
         let shares_a_brick =
             |set: &&BrickSet| set.children.iter().any(|old| children.iter().any(|new| is_same(old, new)));

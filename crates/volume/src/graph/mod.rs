@@ -8,7 +8,6 @@ mod build;
 mod kind;
 pub mod lead;
 mod leave;
-mod mover;
 mod overrides;
 mod wait;
 mod wiring;

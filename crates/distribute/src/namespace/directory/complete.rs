@@ -86,7 +86,8 @@ impl Directories {
         if view.mds.is_none() && !view.gfid.is_root() && set.len() > 1 && set.all_up() {
             self.layouts.choose_mds(&root, set, place, &mut view).await;
         }
-        Ok(view)
+        // A set that has lost a brick since the heal began has refused the rest.
+        Ok(View { is_spared: set.spares_repairs(ctx), ..view })
     }
 
     /// Removes or renames rivals, and returns the replies of a new lookup of the name. A rival is a directory with this
@@ -226,10 +227,6 @@ impl Directories {
                 Heals::Nothing => Ok(None),
                 _ => Box::pin(self.make_missing(root, set, (*parent, name), gfid, Heals::Nothing)).await,
             };
-        }
-        // A brick may have been lost since the heal began.
-        if set.spares_repairs(root) {
-            return Ok(Some(View { is_spared: true, ..view }));
         }
         // The model may lie on a subvolume that has left the volume, and has missed the directory's removal.
         if self.members.is_retired.load(Ordering::Relaxed) {

@@ -102,7 +102,7 @@ impl NameChanges {
         {
             verdict.mark = Mark::Clean;
         }
-        let mut verdict = self.marks.changelogs.fences.confirm(verdict, &replies, ChildSet::NONE).await;
+        let mut verdict = self.marks.changelogs.fences.confirm(ctx, verdict, &replies, ChildSet::NONE).await;
         if verdict.answer == Answer::Error(Errno::ENOSPC)
             && makes_inode(&request)
             && !matches!(request, Request::Mkdir(_))
