@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write as _;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rustix::fs::OFlags;
@@ -32,6 +33,26 @@ pub(super) fn read_page(file: &File, key: &str, offset: u64) -> Result<Answer> {
     let mut bytes = [0; PAGE];
     let length = file.read_at(&mut bytes, offset).context("read")?;
     Ok(value_of(key, &bytes[..length]))
+}
+
+/// Reads pages side by side, as a guest does, so that several requests meet at the first lookup of a piece. `pages`: their
+/// keys and offsets. The reads begin `gap` apart.
+pub(super) fn read_at_once(
+    file: &File,
+    pages: impl Iterator<Item = (String, u64)>,
+    gap: Duration,
+) -> Result<Vec<(String, Answer)>> {
+    std::thread::scope(|scope| {
+        let mut readers = Vec::new();
+        for (key, offset) in pages {
+            readers.push(scope.spawn(move || read_page(file, &key, offset).map(|answer| (key, answer))));
+            std::thread::sleep(gap);
+        }
+        readers
+            .into_iter()
+            .map(|reader| reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .collect()
+    })
 }
 
 pub(super) fn write_synced(file: &File, bytes: &[u8], offset: u64) -> Result<Answer> {

@@ -4,6 +4,7 @@ mod copies;
 mod counters;
 mod files;
 mod idle_dirs;
+mod idle_image;
 mod listings;
 mod log;
 mod mail;
@@ -40,6 +41,7 @@ pub(crate) static WORKS: &[Work] = &[
     scramble::WORK,
     copies::WORK,
     log::NEW_LOGS,
+    idle_image::WORK,
 ];
 
 #[derive(Debug)]

@@ -1,13 +1,13 @@
 //! Each host writes and syncs pages of its sparse image, and reads the images of all hosts. A page is a register.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
+use std::time::Duration;
 
 use anyhow::Result;
 use rand::RngExt as _;
 
-use super::files::{KeptOpen, create_images, open, page, read_page, registers, write_synced};
+use super::files::{KeptOpen, create_images, open, page, read_at_once, read_page, registers, write_synced};
 use super::{Trait, Work};
 use crate::ledger::{Answer, Call};
 use crate::worker::Worker;
@@ -46,30 +46,13 @@ fn run(worker: &Worker) {
     });
 }
 
-/// Reads all pages side by side, as a guest does, so that several requests meet at the first lookup of a piece.
-fn read_at_once(file: &File, image: &str) -> Result<Vec<(String, Answer)>> {
-    let read = |at: u64| {
-        let key = format!("{image}:{at}");
-        read_page(file, &key, at * STRIDE).map(|answer| (key, answer))
-    };
-    std::thread::scope(|scope| {
-        let mut readers = Vec::new();
-        for at in 0..PAGES {
-            readers.push(scope.spawn(move || read(at)));
-        }
-        readers
-            .into_iter()
-            .map(|reader| reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-            .collect()
-    })
-}
-
 fn audit(worker: &Worker) -> Result<Answer> {
     let mut reads = Vec::new();
     for image in &worker.job.hosts {
         let file = open(image)?;
         let stat = file.metadata()?;
-        for (key, answer) in read_at_once(&file, image)? {
+        let pages = (0..PAGES).map(|at| (format!("{image}:{at}"), at * STRIDE));
+        for (key, answer) in read_at_once(&file, pages, Duration::ZERO)? {
             // `tar --sparse` takes a file without blocks for a hole.
             if stat.len() != PAGES * STRIDE || (stat.blocks() == 0 && answer != Answer::Value(0)) {
                 return Ok(Answer::Damaged(format!("{image} has {} bytes in {} blocks", stat.len(), stat.blocks())));
