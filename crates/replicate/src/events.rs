@@ -11,7 +11,7 @@ use mortar_set::locks::METADATA_START;
 use mortar_set::locks::kept::LockKind;
 use mortar_set::settled::Settled;
 use mortar_types::fop::Getxattr;
-use mortar_types::{ChildSet, Context, Gfid, Recalled, SubvolId, Upcall, UpcallSink, keys};
+use mortar_types::{ChildSet, Context, Gfid, RecallGuard, Recalled, SubvolId, Upcall, UpcallSink, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -75,6 +75,8 @@ pub(crate) struct Connections {
     pub(crate) began: Instant,
     /// Prefer the child on this node for reads.
     pub(crate) choose_local: bool,
+    /// See [`crate::Options::can_split`].
+    pub(crate) can_split: bool,
     pub(crate) runtime: tokio::runtime::Handle,
 }
 
@@ -196,6 +198,8 @@ impl Connections {
     /// Starts using the returned children that need not wait any longer. Returns when to call again if some still wait,
     /// measured from `began`.
     fn use_returned(self: &Arc<Self>) -> Option<Duration> {
+        // Operations wait for the children that are still making their first connection.
+        let has_served = self.settled.is_so() || self.children.all_heard_of();
         let (back, is_first) = {
             let mut outage = self.outage.lock();
             let back = match outage.next(self.began.elapsed()) {
@@ -210,6 +214,9 @@ impl Connections {
         for id in back.iter() {
             self.find_local(id);
         }
+        if self.can_split && has_served && !is_first {
+            self.recall_everything();
+        }
         if is_first && self.settled.is_so() && self.children.up() != self.children.everybody() {
             // All were down: the others come back in a moment, and must not be taken for dead meanwhile.
             self.children.expect_all_again();
@@ -218,6 +225,13 @@ impl Connections {
         self.children_changed();
         // Other returned children may have to wait longer.
         self.use_returned()
+    }
+
+    /// Other clients may have changed a returned child alone, and the children that were up could not recall that.
+    fn recall_everything(&self) {
+        self.reader.fds.drop_spares();
+        let what = [Recalled::everything()].into();
+        self.upwards.tell(Upcall::Recall { id: 0, what, release: RecallGuard::default() });
     }
 
     /// If all children are in `there`, holds operations back and marks the copies that may differ. Returns whether it

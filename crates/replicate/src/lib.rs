@@ -164,6 +164,7 @@ impl Replicate {
             began: before.map_or_else(Instant::now, |(before, _)| before.began),
             settle_max: options.settle,
             choose_local: options.choose_local,
+            can_split: options.can_split(),
             runtime: runtime.clone(),
         });
         let upcalls =
@@ -337,7 +338,7 @@ impl Fops for Replicate {
     }
 
     /// Compounds need every brick. Promises need those that are up: a change that this client must see reaches at least
-    /// one of them.
+    /// one of them. Where it may not, because the set can split, a child's return recalls everything.
     fn abilities(&self) -> Abilities {
         let up = self.children.up();
         let mut all =

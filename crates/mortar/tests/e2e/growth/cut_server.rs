@@ -1,4 +1,4 @@
-//! One of two servers without a witness is cut off while the volume grows. Each server has a brick of both replica sets.
+//! One of two servers without a witness is cut off, mostly while the volume grows. Each server has a brick of each set.
 
 use std::time::Duration;
 
@@ -91,6 +91,34 @@ fn a_reader_leaves_leftovers_alone() -> Result<()> {
     Ok(())
 }
 
+/// The mount of `gfs2` caches old names during the cut. They would last for ten seconds, unless a heal recalls them.
+fn appends_reach_the_right_files_after_a_cut() -> Result<()> {
+    let lab = cluster::imap0()?;
+    let (gfs2, kolab) = (lab.host("gfs2"), lab.host("kolab"));
+    cluster::mount_spool(&lab)?;
+    cluster::both_bricks_written(&lab)?;
+    let in_each = |line: &str| format!("cd {SPOOL} && for n in $(seq 12); do {line}; done");
+    kolab.ok(&in_each("mkdir $n; echo new >$n/tmp; echo old >$n/index; sync $n/* $n ."))?;
+    gfs2.ok("gluster volume set imap0 cluster.self-heal-daemon off")?;
+    cluster::mount_at(&lab, "gfs2", SPOOL)?;
+    gfs2.ok(CUT)?;
+    kolab.ok_within(PATIENCE, &in_each("mv $n/tmp $n/index; sync $n"))?;
+    // The first call waits for the lost brick, whose end recalls everything.
+    for _ in 0..2 {
+        gfs2.ok_within(PATIENCE, &in_each("cat $n/tmp $n/index"))?;
+    }
+    gfs2.ok("nft delete table ip cut")?;
+    let is_back = || gfs2.ok(&format!("getfattr -n trusted.glusterfs.pathinfo {SPOOL} | grep -o POSIX | wc -l"));
+    ensure!(wait::until(PATIENCE, || is_back().is_ok_and(|bricks| bricks == "2\n")), "the mount lacks a brick");
+    // The kernel's names go a moment after the brick's return.
+    let has_forgotten = || gfs2.ok(&in_each("test ! -e $n/tmp || exit 1")).is_ok();
+    ensure!(wait::until(Duration::from_secs(5), has_forgotten), "the mount shows the old names");
+    gfs2.ok(&in_each("echo line >>$n/index; echo next >>$n/tmp; sync $n/*"))?;
+    let contents = kolab.ok(&in_each("cat $n/index $n/tmp || true"))?;
+    ensure!(contents == "new\nline\nnext\n".repeat(12), "{contents}");
+    Ok(())
+}
+
 fn goes_on_without_a_stopped_brick() -> Result<()> {
     let lab = with_second_set()?;
     lab.host("gfs1").ok(&format!("gluster volume reset-brick imap0 gfs2:{BRICK} start"))?;
@@ -109,6 +137,13 @@ fn a_reader_on_a_server_that_is_cut_off_brings_no_directory_back() {
     if needs::met("a_reader_on_a_server_that_is_cut_off_brings_no_directory_back", &with_nft()) {
         cluster::must(removals_outlast_a_reader());
         cluster::must(a_reader_leaves_leftovers_alone());
+    }
+}
+
+#[test]
+fn a_mount_forgets_the_old_names_that_it_saw_during_a_cut() {
+    if needs::met("a_mount_forgets_the_old_names_that_it_saw_during_a_cut", &with_nft()) {
+        cluster::must(appends_reach_the_right_files_after_a_cut());
     }
 }
 
