@@ -40,6 +40,10 @@ struct Arguments {
 }
 
 impl Arguments {
+    fn draw_by(&mut self, flag: &'static str, draw: fn(u64) -> Setup) {
+        (self.pairs, self.flag, self.draw) = (true, flag, draw);
+    }
+
     fn setup_of(&self, seed: u64) -> Setup {
         let draw = self.draw;
         let setup = if self.pairs { draw(self.like.unwrap_or(seed)) } else { self.setup };
@@ -218,13 +222,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             "--leads" => arguments.setup.leads = true,
             "--trace" => arguments.setup.with_text = true,
             "--pairs" => arguments.pairs = true,
-            "--new-disk" => {
-                (arguments.pairs, arguments.flag, arguments.draw) = (true, "--new-disk", pair::draw_with_new_disk as _)
-            }
-            "--no-witness" => {
-                (arguments.pairs, arguments.flag, arguments.draw) =
-                    (true, "--no-witness", pair::draw_without_witness as _)
-            }
+            "--new-disk" => arguments.draw_by("--new-disk", pair::draw_with_new_disk),
+            "--no-witness" => arguments.draw_by("--no-witness", pair::draw_without_witness),
             "--event" => {
                 let value = value()?;
                 let event = Event::ALL.into_iter().find(|event| format!("{event:?}") == value);
