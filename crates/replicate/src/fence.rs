@@ -96,6 +96,8 @@ pub(crate) struct Fences {
     marks: Keys,
     newcomers: Newcomers,
     witness: OnceLock<Arc<dyn Witness>>,
+    /// The pool is the witness.
+    is_witnessed: bool,
     /// Decides about the repairs of readers.
     for_readers: Option<WithinReach>,
     rulings: Mutex<SubvolMap<Option<Ruling>>>,
@@ -110,7 +112,8 @@ impl Fences {
         let (newcomers, witness, asking) = Default::default();
         let all: Vec<_> = bricks.iter().map(|(_, brick)| Arc::clone(brick)).collect();
         let for_readers = WithinReach::new(options, &all);
-        Self { children, bricks, marks: options.keys.clone(), newcomers, witness, for_readers, rulings, asking }
+        let (marks, is_witnessed) = (options.keys.clone(), options.witness);
+        Self { children, bricks, marks, newcomers, witness, is_witnessed, for_readers, rulings, asking }
     }
 
     /// The children that are not known to have been filled.
@@ -146,6 +149,15 @@ impl Fences {
             self.check_repair(ctx, self.children.everybody().minus(self.children.up())).await?;
         }
         self.fence_all_but(self.children.up()).await
+    }
+
+    /// As [`Children::check_locks`]. With a witness, a connection that has lasted proves too little: while its brick was
+    /// fenced, the other one may have passed a POSIX lock on. If that one has returned, the lock must be reclaimed first.
+    pub(crate) fn check_locks(&self, ctx: &Context) -> Outcome<()> {
+        if self.is_witnessed && has_returned_since_locks(&self.children, ctx) {
+            return Err(Errno::ENOTCONN.into());
+        }
+        self.children.check_locks(ctx)
     }
 
     /// Before a request is sent to `members` alone. A request to no child needs no fence: it fails anyway.
@@ -256,6 +268,11 @@ impl Fences {
     fn is_fenced(&self, id: SubvolId) -> Option<bool> {
         self.rulings.lock()[id].filter(|ruling| Instant::now() < ruling.until).map(|ruling| ruling.is_fenced)
     }
+}
+
+/// Whether a child has come up since the caller's POSIX locks were known to be held.
+pub(crate) fn has_returned_since_locks(children: &Children, ctx: &Context) -> bool {
+    ctx.locked_at.is_some_and(|moment| children.up_since(moment) != children.up())
 }
 
 /// The children whose reply says something about their copy.

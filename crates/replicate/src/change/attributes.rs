@@ -221,7 +221,7 @@ impl AttributeChanges {
                 .fences
                 .fence_all_but(targets.or(gone))
                 .await
-                .and_then(|()| self.children.check_locks(ctx))
+                .and_then(|()| self.changelogs.fences.check_locks(ctx))
             {
                 Ok(()) => {
                     return Ok(LockedAttributes {

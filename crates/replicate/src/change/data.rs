@@ -139,7 +139,7 @@ impl DataChanges {
         };
         let removed = hold.grant.gone();
         self.changelogs.fences.fence_all_but(sent_to.or(removed)).await.inspect_err(|_| hold.give_back())?;
-        self.children.check_locks(ctx)?;
+        self.changelogs.fences.check_locks(ctx)?;
         if let Some(caller) = caller {
             caller.check(&request)?;
             caller.date(&mut request);

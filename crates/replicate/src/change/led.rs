@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::fence::has_returned_since_locks;
 use crate::inode::Inode;
 use crate::scheme::{KeptLock, OpenFd};
 
@@ -128,7 +129,8 @@ impl Leads {
         let _call = self.calls.acquire().await.ok()?;
         // An eviction that is heard after the check must stop the change too.
         let ctx = &Context { granted_at: ctx.internal_locks_at.map(|_| Moment::now()), ..ctx.clone() };
-        self.children.check_locks(ctx).ok()?;
+        // The lead would not know that the caller's locks are in doubt.
+        self.children.check_locks(ctx).ok().filter(|()| !has_returned_since_locks(&self.children, ctx))?;
         let once = Value::Ptr(rand::random::<[u8; 16]>().to_vec().into());
         request.xdata_mut().get_or_insert_default().set(keys::ONCE, once.clone());
         let xdata = led.xdata_mut().get_or_insert_default();

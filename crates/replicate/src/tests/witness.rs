@@ -8,7 +8,7 @@ use mortar_fakes::Fault;
 use mortar_logic::replicate::quorum::Quorum;
 use mortar_set::SetLayer as _;
 use mortar_types::fop::{Opendir, Readdirp, Stat};
-use mortar_types::{Errno, FopKind, Fops, Gfid, Request, SubvolId};
+use mortar_types::{Errno, FopKind, Fops, Gfid, Moment, Request, SubvolId};
 use parking_lot::Mutex;
 
 use super::{PENDING, Volume};
@@ -260,4 +260,24 @@ async fn a_mover_leaves_out_a_full_brick_only_while_it_answers() {
     mover.mkdir(Gfid::ROOT, "full").await.unwrap();
     at_mkdir(Fault::Die);
     assert_eq!(mover.mkdir(Gfid::ROOT, "cut").await.unwrap_err().errno, Quorum::ERRNO);
+}
+
+/// The mount and its own brick have stood still, and the other brick may have passed the lock on.
+#[tokio::test(start_paused = true)]
+async fn a_change_under_a_lock_is_not_sent_to_a_brick_that_has_returned_meanwhile() {
+    let volume = Volume::new(2);
+    let mut client = volume.client_with(|options| options.witness = true);
+    client.layer.set_witness(Arc::new(Agreeing::default()));
+    let file = client.file("f").await;
+    client.write(file, 0, "new").await.unwrap();
+    super::idle().await;
+    client.ctx.locked_at = Some(Moment::now());
+    volume.bricks[0].set_up(false);
+    volume.bricks[0].set_up(true);
+    super::idle().await;
+    assert_eq!(client.write(file, 0, "old").await.unwrap_err().errno, Errno::ENOTCONN);
+    assert_eq!(client.unlink(Gfid::ROOT, "f").await.unwrap_err().errno, Errno::ENOTCONN);
+    assert!(volume.bricks.iter().all(|brick| brick.at(&["f"]).unwrap().data == b"new"));
+    client.ctx.locked_at = Some(Moment::now());
+    client.write(file, 0, "own").await.unwrap();
 }

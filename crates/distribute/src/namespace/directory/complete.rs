@@ -228,6 +228,10 @@ impl Directories {
                 _ => Box::pin(self.make_missing(root, set, (*parent, name), gfid, Heals::Nothing)).await,
             };
         }
+        // A set may have lost a brick since the heal began, and its old copy must not be the model for a whole one.
+        if set.spares_repairs(root) {
+            return Ok(Some(view));
+        }
         // The model may lie on a subvolume that has left the volume, and has missed the directory's removal.
         if self.members.is_retired.load(Ordering::Relaxed) {
             cov_mark::hit!(replaced_layer_makes_no_directory);

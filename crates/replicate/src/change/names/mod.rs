@@ -160,7 +160,7 @@ impl NameChanges {
 
     async fn without_lead(&self, ctx: &Context, mut request: Request, caller: &Caller) -> Outcome<Reply> {
         let (NamesInOrder { plan, order, moves, .. }, begun) = self.plan_and_begin(ctx, &request).await?;
-        if caller.check(&request).is_err() || self.children.check_locks(ctx).is_err() {
+        if caller.check(&request).is_err() || self.marks.changelogs.fences.check_locks(ctx).is_err() {
             cov_mark::hit!(change_of_names_has_outlived_its_lock);
             self.marks.lower(&plan, begun.dirty_marks()).await;
             return Err(Errno::ENOTCONN.into());
