@@ -146,11 +146,16 @@ impl Locks {
             }
             LockCmd::Set if has(keys::LOCK_RECLAIM) => {
                 let delegation = number(keys::LOCK_DELEGATED).map(LkOwner::of_delegation);
-                let saw_restart = has(keys::LOCK_SAW_RESTART)
-                    && !self.arrival(ctx.client).is_some_and(|arrival| arrival.has_lost_locks);
-                let grounds = Grounds { saw_restart, delegation };
-                self.ask(gfid, |table, ticket, now| table.handle_reclaim(request.clone(), &grounds, ticket, now))
-                    .await?;
+                let has_lost_locks = self.arrival(ctx.client).is_some_and(|arrival| arrival.has_lost_locks);
+                let grounds = Grounds { saw_restart: has(keys::LOCK_SAW_RESTART) && !has_lost_locks, delegation };
+                let outcome =
+                    self.ask(gfid, |table, ticket, now| table.handle_reclaim(request.clone(), &grounds, ticket, now));
+                match outcome.await {
+                    // It may be the lock that was given away. If this brick only did not know, the word of one that was
+                    // away meanwhile would be enough.
+                    Err(Errno::ENOLCK) if has_lost_locks => return Err(Errno::EAGAIN.into()),
+                    outcome => outcome?,
+                }
             }
             LockCmd::Set if ctx.lk_owner.is_delegation() => self.delegate(&request).await?,
             LockCmd::Set => self.set(&request, OnConflict::Fail, None).await?,

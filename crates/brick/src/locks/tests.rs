@@ -279,7 +279,7 @@ async fn a_restart_does_not_hide_that_a_lock_has_had_another_owner() {
     let flock = Flock { kind: LockType::Write, whence: 0, start: 0, len: 0, pid: 0, owner: LkOwner::default() };
     let lk = |kind, xdata| Lk { gfid: FILE, fd: Fd(1), cmd: LockCmd::Set, kind, flock: flock.clone(), xdata }.into();
     let reclaim = Dict::new().with(keys::LOCK_RECLAIM, Value::Int(1)).with(keys::LOCK_SAW_RESTART, Value::Int(1));
-    for (is_taken, was_back, refusal) in [(false, false, None), (true, false, Some(Errno::ENOLCK)), (true, true, None)]
+    for (is_taken, was_back, refusal) in [(false, false, None), (true, false, Some(Errno::EAGAIN)), (true, true, None)]
     {
         let root = tempfile::tempdir().unwrap();
         let start = || {
