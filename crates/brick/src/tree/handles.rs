@@ -13,6 +13,7 @@
 //! * renamed or linked file: the note of its name (gfid2path) is the old one, or is missing. A healer's lookup by the
 //!   new name corrects it ([`crate::tree::link_names::Notes::settle`]). The healer makes that lookup because the other
 //!   bricks have noted in their indices that this brick died during the change.
+//! * file that loses one of its names: the note goes first, so that only a name that the healer can find lacks its note.
 
 use std::os::fd::AsFd;
 use std::sync::Arc;

@@ -45,6 +45,19 @@ impl Notes<'_> {
         }
     }
 
+    /// Runs `unlink`, which takes one of several names from a file. The note goes first: a heal finds a name without its
+    /// note, but not a note without its name.
+    pub(crate) fn remove_before(
+        &self,
+        inode: &Inode,
+        parent: &Parent,
+        name: &EntryName,
+        unlink: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        self.remove(inode, parent.at(name), parent.gfid(), name);
+        unlink().inspect_err(|_| self.add(inode, parent.at(name), parent.gfid(), name))
+    }
+
     /// Makes a file's notes agree with its names: notes `name`, and drops notes of names that lead elsewhere. Best
     /// effort, as notes are.
     pub(crate) fn settle(&self, inode: &Inode, parent: &Parent, name: &EntryName) {

@@ -146,3 +146,37 @@ fn a_command_whose_answer_is_lost_with_the_leader_succeeds() {
         cluster::must(the_leader_dies_before_its_answer());
     }
 }
+
+/// Cyrus links each mail from its staging directory and then removes that name.
+#[test]
+fn a_brick_that_dies_while_a_file_loses_one_of_its_names_keeps_no_note_of_that_name() {
+    let wanted = [&needs::LAB[..], &[Need::Program("strace", "strace")]].concat();
+    if needs::met("a_brick_that_dies_while_a_file_loses_one_of_its_names_keeps_no_note_of_that_name", &wanted) {
+        cluster::must(dies_after("unlinkat", "rm staged"));
+        cluster::must(dies_after("renameat,renameat2", "mv other staged"));
+    }
+}
+
+/// Kills gfs2 when its brick has just taken the name `staged` from a mail, by one of the system calls `calls`.
+fn dies_after(calls: &str, command: &str) -> Result<()> {
+    let lab = cluster::imap0()?;
+    let (gfs2, kolab) = (lab.host("gfs2"), lab.host("kolab"));
+    cluster::mount_spool(&lab)?;
+    cluster::both_bricks_written(&lab)?;
+    kolab.ok(&format!("cd {SPOOL} && mkdir d && cd d && echo mail > staged && touch other && ln staged ../1."))?;
+    kolab.ok(&format!("sync {SPOOL}/1. {SPOOL}/d"))?;
+    gfs2.ok(&format!(
+        "setsid -f strace -f -P /srv/gfs/brick/d -e trace={calls} -e inject={calls}:delay_exit=60000000 \
+        -p $(cat /run/mortar/vols/imap0/*.pid) >/run/calls 2>&1"
+    ))?;
+    steps::soon(gfs2, "grep attached /run/calls")?;
+    let mut change = kolab.spawn(&format!("cd {SPOOL}/d && {command} && sync ."))?;
+    steps::soon(gfs2, "! grep -s mail /srv/gfs/brick/d/staged")?;
+    // Before strace, whose end would let the brick go on.
+    gfs2.ok("kill -KILL $(cat /run/mortar/vols/imap0/*.pid)")?;
+    gfs2.kill_all();
+    ensure!(change.wait()?.success(), "`{command}` has failed");
+    cluster::start_daemon(gfs2)?;
+    cluster::healed(&lab, LIMIT)?;
+    cluster::bricks_are_identical(&lab)
+}

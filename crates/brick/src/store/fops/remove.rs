@@ -131,14 +131,16 @@ impl Removals<'_> {
             return Err(Errno::EBUSY);
         }
         let removing = self.intents.removing()?;
-        at::unlink(parent.fd.as_fd(), name.as_bytes())?;
+        let unlink = || at::unlink(parent.fd.as_fd(), name.as_bytes());
+        if is_last {
+            unlink()?;
+        } else {
+            self.tree.notes().remove_before(&inode, parent, name, unlink)?;
+        }
         removing.has_freed(parent.gfid(), name);
         // The name and the handle were the only links, so the handle is removed too.
         if is_last {
             self.changes.retire(&inode)?;
-        } else {
-            let handle = HandlePath::new(gfid);
-            self.tree.notes().remove(&inode, Loc::At(self.tree.root_fd(), handle.as_bytes()), parent.gfid(), name);
         }
         Ok(Some(gfid))
     }

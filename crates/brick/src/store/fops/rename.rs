@@ -75,12 +75,13 @@ impl Renames<'_> {
         }
         let removing = self.intents.removing()?;
         let _changing = self.changes.other_name(&inode);
-        at::rename(old.parent.fd.as_fd(), old.name.as_bytes(), new.parent.fd.as_fd(), new.name.as_bytes())
-            // XFS says EEXIST of a directory that is not empty. Replicas on different file systems must answer alike.
-            .map_err(|errno| if errno == Errno::EEXIST { Errno::ENOTEMPTY } else { errno })?;
-        removing.has_freed(old.parent.gfid(), &old.name);
         // Renaming one hard link onto another of the same file does nothing at all.
         let same = replaced.as_ref().is_some_and(|replaced| replaced.stat.st_ino == stat.st_ino);
+        match replaced.as_ref().filter(|_| !same).and_then(|replaced| self.survivor(replaced)) {
+            Some(file) => self.tree.notes().remove_before(file, &new.parent, &new.name, || rename_entry(&old, &new))?,
+            None => rename_entry(&old, &new)?,
+        }
+        removing.has_freed(old.parent.gfid(), &old.name);
         if !same {
             if let Some(replaced) = &replaced {
                 self.retire_replaced(&new, replaced)?;
@@ -118,7 +119,13 @@ impl Renames<'_> {
         }
     }
 
-    /// Updates the handle or the note of the inode that the rename has replaced. For a file, the caller holds the
+    /// The replaced file, if it has other names.
+    fn survivor<'r>(&self, replaced: &'r Replaced) -> Option<&'r Inode> {
+        let file = replaced.inode.as_deref().filter(|_| replaced.dir.is_none())?;
+        (!self.tree.handles().is_last_name(file.gfid, &replaced.stat)).then_some(file)
+    }
+
+    /// Updates the handle of the inode that the rename has replaced. For a file, the caller holds the
     /// inode's lock.
     fn retire_replaced(&self, new: &End, replaced: &Replaced) -> Result<()> {
         let Some(inode) = &replaced.inode else { return Ok(()) };
@@ -127,12 +134,7 @@ impl Renames<'_> {
             self.tree.removed.keep(inode.gfid, dir.clone());
             return Ok(());
         }
-        if self.tree.handles().is_last_name(inode.gfid, &replaced.stat) {
-            return self.changes.retire(inode);
-        }
-        let handle = HandlePath::new(inode.gfid);
-        self.tree.notes().remove(inode, Loc::At(self.tree.root_fd(), handle.as_bytes()), new.parent.gfid(), &new.name);
-        Ok(())
+        if self.survivor(replaced).is_none() { self.changes.retire(inode) } else { Ok(()) }
     }
 
     /// A replaced file that has other names has lost a link, which changes it.
@@ -157,6 +159,12 @@ impl Renames<'_> {
         self.tree.notes().add(inode, loc, new.parent.gfid(), &new.name);
         Ok(())
     }
+}
+
+fn rename_entry(old: &End, new: &End) -> Result<()> {
+    at::rename(old.parent.fd.as_fd(), old.name.as_bytes(), new.parent.fd.as_fd(), new.name.as_bytes())
+        // XFS says EEXIST of a directory that is not empty. Replicas on different file systems must answer alike.
+        .map_err(|errno| if errno == Errno::EEXIST { Errno::ENOTEMPTY } else { errno })
 }
 
 fn permit_rename(
