@@ -146,6 +146,8 @@ impl Plan {
         let same_server = each_one_server && self.blows[0].aim.server == self.blows[1].aim.server;
         match self.setup.layout {
             _ if self.setup.sharded && self.starts_older() && self.has(Mark::HarmsOlderPieces) => false,
+            // Without a third member, each side of such a cut goes on with its own copy.
+            Layout::Replica2 if [first, second].contains(&Harm::Site) => false,
             _ if spares_the_copies(first) || spares_the_copies(second) || same_server => true,
             // Without a third member, two replicas split if both fail in turn.
             Layout::Replica2 => false,
@@ -266,9 +268,9 @@ mod tests {
     }
 
     #[test]
-    fn every_two_events_meet_within_560_rounds() {
+    fn every_two_events_meet_within_640_rounds() {
         let names = |plan: Plan| BTreeSet::from(plan.blows.map(|blow| blow.event.name));
-        let met: BTreeSet<_> = Schedule::new(&settings("--older old")).take(560).map(names).collect();
+        let met: BTreeSet<_> = Schedule::new(&settings("--older old")).take(640).map(names).collect();
         for one in EVENTS {
             for other in EVENTS.iter().filter(|other| other.name != one.name && !other.has(Mark::NeedsMover)) {
                 let can_meet = !one.has(Mark::NeedsMover) || other.has(Mark::Moves);

@@ -18,7 +18,7 @@ pub(crate) use stage::{Declined, Stage};
 
 #[rustfmt::skip]
 pub(crate) static EVENTS: &[Event] = {
-    use Harm::{AllServers, ClientLink, Disk, EachServer, Mount, Network, Nothing, Server};
+    use Harm::{AllServers, ClientLink, Disk, EachServer, Mount, Network, Nothing, Server, Site};
     use Mark::{
         Accuses, AddsCopy, CutsPower, HarmsOlderPieces, Moves, NeedsBackup, NeedsMover, NeedsOlder, NeedsReplicas,
         NeedsTwoSets,
@@ -38,10 +38,12 @@ pub(crate) static EVENTS: &[Event] = {
         row("cut-one-way", Server, &[], network::one_way, "A server can only send, or only receive"),
         row("cut-member", Server, &[], network::member, "A server reaches the clients, but no other server"),
         row("cut-one-path", Server, &[], network::one_path, "One client cannot reach one server"),
+        row("cut-site", Site, &[], network::site, "A server and a client reach only each other, as with a mount on that server"),
         row("cut-client", ClientLink, &[], network::client, "A client is cut off"),
         row("cut-daemons", ClientLink, &[], network::daemons, "A client reaches the bricks, but no daemon"),
         row("cut-all", Network, &[], network::all, "The switch restarts"),
         row("pause-server", Server, &[], pauses::server, "All processes of a server stand still"),
+        row("pause-site", Site, &[], pauses::site, "A server and a mount stand still together"),
         row("pause-healer", Nothing, &[NeedsReplicas], pauses::healer, "A healer stands still"),
         row("pause-mover", Nothing, &[NeedsMover], pauses::mover, "A process that moves files stands still"),
         row("pause-mount", Mount, &[], pauses::mount, "A mount stands still"),
@@ -102,6 +104,8 @@ pub(crate) enum Harm {
     Mount,
     /// The link of one client.
     ClientLink,
+    /// One server and one client, as if the client ran on that server.
+    Site,
     /// All links.
     Network,
 }

@@ -31,6 +31,12 @@ pub(super) fn one_path(stage: &Stage) -> Result<()> {
     cut(stage, |from, to| ends.contains(&from) && ends.contains(&to))
 }
 
+pub(super) fn site(stage: &Stage) -> Result<()> {
+    let site = [stage.server().name(), stage.aim.client];
+    let is_cut = |from: &str, to: &str| site.contains(&from) != site.contains(&to);
+    stage.cluster.avoiding(stage.aim.server, || cut_or_reject(stage, is_cut))
+}
+
 pub(super) fn client(stage: &Stage) -> Result<()> {
     cut(stage, |from, to| from == stage.aim.client || to == stage.aim.client)
 }

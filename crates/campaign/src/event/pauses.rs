@@ -11,6 +11,13 @@ pub(super) fn server(stage: &Stage) -> Result<()> {
     stage.cluster.avoiding(stage.aim.server, || pause(stage, stage.server(), Role::OF_SERVER))
 }
 
+pub(super) fn site(stage: &Stage) -> Result<()> {
+    stage.signal(stage.client(), &[Role::Mount], Signal::STOP)?;
+    let outcome = server(stage);
+    processes::signal(stage.client(), &[Role::Mount], Signal::CONT);
+    outcome
+}
+
 pub(super) fn healer(stage: &Stage) -> Result<()> {
     pause(stage, stage.busiest(Role::Healer)?, &[Role::Healer])
 }

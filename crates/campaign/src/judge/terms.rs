@@ -78,12 +78,12 @@ impl Terms {
             self.waits.push(Excuse { party: Party::All, from, to });
         }
         match harm {
-            Harm::Server | Harm::Disk | Harm::EachServer if setup.layout == Layout::Distribute => {
+            Harm::Server | Harm::Disk | Harm::EachServer | Harm::Site if setup.layout == Layout::Distribute => {
                 self.excuse(Party::All, from);
             }
             Harm::Nothing | Harm::Server | Harm::Disk | Harm::EachServer => {}
             Harm::AllServers => self.excuse(Party::All, from),
-            Harm::Mount => {
+            Harm::Mount | Harm::Site => {
                 self.excuse(Party::Host(aim.client), from);
                 self.waits.push(Excuse { party: Party::Lockers, from, to });
             }
