@@ -152,6 +152,20 @@ impl Faults {
     }
 
     fn cut_server(&mut self, at: usize, lasts: u64) {
+        self.cut(self.links_of_server(at), lasts);
+    }
+
+    /// Cuts a server off together with a client, which loses the other copies of the set.
+    fn cut_site(&mut self, at: usize, client: &Client, lasts: u64) {
+        let (mut links, copies) = (self.links_of_server(at), self.scenario.bricks());
+        links.retain(|link| !Arc::ptr_eq(link, &client.links[at]));
+        let others = (at - at % copies..).take(copies).filter(|other| *other != at);
+        links.extend(others.map(|other| Arc::clone(&client.links[other])));
+        self.cut(links, lasts);
+    }
+
+    /// The connections between the server of a brick and other hosts.
+    fn links_of_server(&self, at: usize) -> Vec<Arc<Link>> {
         let mut links: Vec<Arc<Link>> = self.links.iter().map(|links| Arc::clone(&links[at])).collect();
         let copy = at % self.scenario.bricks();
         if let Some(lead) = self.bricks[at - copy].lead().filter(|_| self.set.isolation) {
@@ -164,7 +178,7 @@ impl Faults {
             let others = (at - copy..).take(self.scenario.bricks()).filter(|other| *other != at);
             links.extend(others.map(|other| Arc::clone(&own[other])));
         }
-        self.cut(links, lasts);
+        links
     }
 
     fn cut_path(&mut self, at: usize, lasts: u64) {

@@ -24,6 +24,8 @@ pub enum Event {
     Admin,
     /// A brick starts empty and is filled. Only [`draw_with_new_disk`] has it, so that pinned seeds keep their runs.
     NewDisk,
+    /// A server and a client reach only each other, as with a mount on that server. Only [`draw_with_cut_site`] has it.
+    CutSite,
 }
 
 impl Event {
@@ -52,7 +54,7 @@ impl Event {
         match self {
             Self::KillBrick | Self::KillMount | Self::NewDisk => FaultSet { kill: true, ..set },
             Self::PowerCut => FaultSet { power_cut: true, ..set },
-            Self::CutServer | Self::CutPath => FaultSet { partition: true, isolation: true, ..set },
+            Self::CutServer | Self::CutPath | Self::CutSite => FaultSet { partition: true, isolation: true, ..set },
             Self::PauseServer => FaultSet { freeze: true, ..set },
             Self::SickDisk | Self::StalledDisk => FaultSet { disk: true, ..set },
             Self::PauseMount => FaultSet { pause: true, ..set },
@@ -72,9 +74,18 @@ pub fn draw(seed: u64) -> Setup {
 
 /// As [`draw`], with [`Event::NewDisk`] as one of the events.
 pub fn draw_with_new_disk(seed: u64) -> Setup {
+    draw_with(Event::NewDisk, seed)
+}
+
+/// As [`draw`], with [`Event::CutSite`] as one of the events.
+pub fn draw_with_cut_site(seed: u64) -> Setup {
+    draw_with(Event::CutSite, seed)
+}
+
+fn draw_with(event: Event, seed: u64) -> Setup {
     let mut rng = Rng::new(!seed);
     let other = Event::ALL[rng.index(Event::ALL.len())];
-    let pair = if rng.chance(70) { [Event::NewDisk, other] } else { [other, Event::NewDisk] };
+    let pair = if rng.chance(70) { [event, other] } else { [other, event] };
     draw_for(pair, seed, rng)
 }
 
@@ -130,6 +141,7 @@ fn is_promised(setup: &Setup, pair: [Event; 2]) -> bool {
     // Two members without a third must not lose their copies in turn.
     let has_third = setup.scenario != Scenario::Replicate2 && !setup.unwitnessed;
     let survives = setup.scenario != Scenario::Distribute
+        && (has_third || !pair.contains(&Event::CutSite))
         && (has_third || !pair.iter().any(takes_both_copies) || pair.iter().any(is_harmless));
     // The other rules wait for the processes of a dead mount.
     let outlives_a_mount = setup.rule.is_none_or(Rule::syncs) && !setup.patient;

@@ -180,8 +180,19 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
     };
     let mut choice = None;
     while let Some(word) = words.next() {
-        if !["--pairs", "--new-disk", "--no-witness", "--event", "--like", "--seeds", "--jobs", "--marks", "--trace"]
-            .contains(&word.as_str())
+        if ![
+            "--pairs",
+            "--new-disk",
+            "--cut-site",
+            "--no-witness",
+            "--event",
+            "--like",
+            "--seeds",
+            "--jobs",
+            "--marks",
+            "--trace",
+        ]
+        .contains(&word.as_str())
         {
             choice = Some(word.clone());
         }
@@ -223,6 +234,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             "--trace" => arguments.setup.with_text = true,
             "--pairs" => arguments.pairs = true,
             "--new-disk" => arguments.draw_by("--new-disk", pair::draw_with_new_disk),
+            "--cut-site" => arguments.draw_by("--cut-site", pair::draw_with_cut_site),
             "--no-witness" => arguments.draw_by("--no-witness", pair::draw_without_witness),
             "--event" => {
                 let value = value()?;

@@ -32,6 +32,8 @@ impl Faults {
             sleep(Duration::from_millis(wait)).await;
             self.wait_for_messages().await;
             let lasts = if self.rng.chance(40) { self.rng.between(30, 1_000) } else { self.rng.between(1_000, 4_000) };
+            // Long enough for locks to pass on.
+            let lasts = if event == Event::CutSite { 3 * lasts } else { lasts };
             self.stage.trace.step(&[42, event as u64, at as u64, lasts], || {
                 format!("{:>7} fault {event:?} at brick {at} for {lasts} ms", self.stage.net.now_ms())
             });
@@ -68,6 +70,7 @@ impl Faults {
             Event::KillBrick => self.kill(at, false, lasts),
             Event::PowerCut => self.kill(at, true, lasts),
             Event::CutServer => self.cut_server(at, lasts),
+            Event::CutSite => self.cut_site(at, &client, lasts),
             Event::CutPath => self.cut_path(at, lasts),
             Event::PauseServer if !self.bricks[at].standstill.is_set() => drop(lasting.spawn(self.freeze(at, lasts))),
             Event::SickDisk => {

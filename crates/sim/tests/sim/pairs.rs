@@ -1,6 +1,6 @@
 //! Seeds in which exactly two events meet; `crates/sim/README.md` says how to run more.
 
-use mortar_sim::pair::{draw, draw_with_new_disk, draw_without_witness};
+use mortar_sim::pair::{draw, draw_with_cut_site, draw_with_new_disk, draw_without_witness};
 use mortar_sim::run::run;
 use mortar_sim::scenario::Setup;
 
@@ -31,6 +31,13 @@ fn check_with_new_disk(seeds: impl IntoIterator<Item = u64>) {
 #[test]
 fn the_promises_hold_when_an_event_meets_a_new_disk() {
     check_with_new_disk(0..30);
+}
+
+#[test]
+fn the_promises_hold_when_an_event_meets_a_mount_that_is_cut_off_with_its_server() {
+    for setup in (0..20).map(draw_with_cut_site) {
+        assert_eq!(run(&setup).failure, None, "{setup:?}");
+    }
 }
 
 #[test]
