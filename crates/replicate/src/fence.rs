@@ -37,6 +37,11 @@ pub trait Witness: Send + Sync {
     /// misses.
     async fn fence(&self, child: SubvolId) -> Result<(), Errno>;
 
+    /// When the child's own fence was last lifted, as of the last time that the other child was fenced.
+    fn lifted_at(&self, _child: SubvolId) -> Option<Instant> {
+        None
+    }
+
     /// Whether it leaves the decision to others, so that a refusal says nothing about the copies.
     fn abstains(&self) -> bool {
         false
@@ -86,7 +91,7 @@ impl Witness for WithinReach {
 /// What the witness has last said about a child.
 #[derive(Clone, Copy)]
 struct Ruling {
-    is_fenced: bool,
+    answer: Result<(), Errno>,
     until: Instant,
 }
 
@@ -152,12 +157,33 @@ impl Fences {
     }
 
     /// As [`Children::check_locks`]. With a witness, a connection that has lasted proves too little: while its brick was
-    /// fenced, the other one may have passed a POSIX lock on. If that one has returned, the lock must be reclaimed first.
+    /// fenced, the other one may have passed a POSIX lock on. If that one has returned, or the fence was lifted while
+    /// the change waited, the lock must be reclaimed first.
     pub(crate) fn check_locks(&self, ctx: &Context) -> Outcome<()> {
-        if self.is_witnessed && has_returned_since_locks(&self.children, ctx) {
+        let was_lifted = ctx.locked_at.is_some() && !self.lifted_since_locks(ctx, self.children.up()).is_empty();
+        if self.is_witnessed && (was_lifted || has_returned_since_locks(&self.children, ctx)) {
             return Err(Errno::ENOTCONN.into());
         }
         self.children.check_locks(ctx)
+    }
+
+    /// Fences the other child, so that `vouching` alone decides about the caller's POSIX locks. Returns `vouching` if it
+    /// is fenced itself, or was since the locks were known to be held.
+    pub(crate) async fn outdated(&self, ctx: &Context, vouching: ChildSet) -> Outcome<ChildSet> {
+        let Some(witness) = self.witness.get().filter(|_| self.is_witnessed) else { return Ok(ChildSet::NONE) };
+        for id in self.children.everybody().minus(vouching).iter() {
+            match self.ruling(&**witness, id).await {
+                Ok(()) => {}
+                Err(Errno::EROFS | Errno::EPERM) => return Ok(vouching),
+                Err(_) => return Err(Quorum::ERRNO.into()),
+            }
+        }
+        Ok(self.lifted_since_locks(ctx, vouching))
+    }
+
+    fn lifted_since_locks(&self, ctx: &Context, children: ChildSet) -> ChildSet {
+        let lifted_at = |id| self.witness.get()?.lifted_at(id).map(Instant::into_std);
+        children.filter(|id| lifted_at(id) > ctx.locks_safe_until)
     }
 
     /// Before a request is sent to `members` alone. A request to no child needs no fence: it fails anyway.
@@ -207,13 +233,7 @@ impl Fences {
     pub(crate) async fn fence(&self, children: ChildSet) -> Outcome<()> {
         let Some(witness) = self.witness.get() else { return self.check_doubts(children).await };
         for id in children.iter() {
-            let is_fenced = match self.is_fenced(id) {
-                Some(is_fenced) => is_fenced,
-                None => Box::pin(self.ask(&**witness, id)).await,
-            };
-            if !is_fenced {
-                return Err(Quorum::ERRNO.into());
-            }
+            self.ruling(&**witness, id).await.map_err(|_| Quorum::ERRNO)?;
         }
         Ok(())
     }
@@ -242,31 +262,39 @@ impl Fences {
         Err(Quorum::ERRNO.into())
     }
 
-    async fn ask(&self, witness: &dyn Witness, id: SubvolId) -> bool {
+    /// The witness's answer to a request to fence the child.
+    async fn ruling(&self, witness: &dyn Witness, id: SubvolId) -> Result<(), Errno> {
+        match self.last_answer(id) {
+            Some(answer) => answer,
+            None => Box::pin(self.ask(witness, id)).await,
+        }
+    }
+
+    async fn ask(&self, witness: &dyn Witness, id: SubvolId) -> Result<(), Errno> {
         let _asking = self.asking.lock().await;
-        if let Some(is_fenced) = self.is_fenced(id) {
-            return is_fenced;
+        if let Some(answer) = self.last_answer(id) {
+            return answer;
         }
         let asked = Instant::now();
         let ruling = match witness.fence(id).await {
-            Ok(()) => Ruling { is_fenced: true, until: asked + witness.believed_for() },
+            Ok(()) => Ruling { answer: Ok(()), until: asked + witness.believed_for() },
             Err(errno) => {
                 tracing::warn!(child = id.0, %errno, layer = %self.children.layer, "work without this brick is not allowed");
-                Ruling { is_fenced: false, until: Instant::now() + REFUSED_FOR }
+                Ruling { answer: Err(errno), until: Instant::now() + REFUSED_FOR }
             }
         };
         self.rulings.lock()[id] = Some(ruling);
-        ruling.is_fenced
+        ruling.answer
     }
 
     /// Whether all of `children` are known to be fenced, without asking.
     pub(crate) fn are_fenced(&self, children: ChildSet) -> bool {
-        children.iter().all(|id| self.is_fenced(id) == Some(true))
+        children.iter().all(|id| self.last_answer(id) == Some(Ok(())))
     }
 
     /// `None` if the witness must be asked.
-    fn is_fenced(&self, id: SubvolId) -> Option<bool> {
-        self.rulings.lock()[id].filter(|ruling| Instant::now() < ruling.until).map(|ruling| ruling.is_fenced)
+    fn last_answer(&self, id: SubvolId) -> Option<Result<(), Errno>> {
+        self.rulings.lock()[id].filter(|ruling| Instant::now() < ruling.until).map(|ruling| ruling.answer)
     }
 }
 

@@ -5,7 +5,7 @@ use mortar_set::all_children::Replies;
 use mortar_set::locks::kept::{self, LockKind};
 use mortar_set::locks::{self, Locked};
 use mortar_set::{Scheme, fds};
-use mortar_types::{ChildSet, Gfid, Outcome};
+use mortar_types::{ChildSet, Context, Gfid, Outcome};
 use parking_lot::Mutex;
 
 use crate::data_marks::DataMarks;
@@ -72,5 +72,9 @@ impl Scheme for DataMarks {
 
     async fn may_believe(&self, replies: &Replies) -> Outcome<()> {
         self.changelogs.fences.fence_silent(replies).await
+    }
+
+    async fn outdated(&self, ctx: &Context, vouching: ChildSet) -> Outcome<ChildSet> {
+        self.changelogs.fences.outdated(ctx, vouching).await
     }
 }

@@ -1,5 +1,6 @@
 //! The pool as a witness of two replicas (`cluster.quorum-type witness`): asked over the volfile server of the bricks' hosts.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -10,6 +11,8 @@ use mortar_client::getspec::{self, GetspecError, VolfileServer};
 use mortar_rpc::Endpoint;
 use mortar_rpc::tls::ClientTls;
 use mortar_types::{Errno, SubvolId, keys};
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::{Options, Witness};
 
@@ -26,6 +29,8 @@ pub struct Pool {
     bricks: Vec<(String, Endpoint)>,
     /// The keys for those daemons, if the volume is secured.
     tls: Option<ClientTls>,
+    /// See [`Witness::lifted_at`].
+    lifted_at: Arc<Mutex<[Option<Instant>; 2]>>,
 }
 
 impl Pool {
@@ -37,7 +42,7 @@ impl Pool {
         let mut keys = bricks.iter().filter_map(|brick| brick.keys());
         let servers = Some(keys.clone().flat_map(|tls| tls.servers.iter().flatten().copied()).collect());
         let tls = keys.next().map(|first| ClientTls { key: first.key.clone(), servers, unless_local: false });
-        Self { volume, bricks: ids.zip(daemons).collect(), tls }
+        Self { volume, bricks: ids.zip(daemons).collect(), tls, lifted_at: Arc::default() }
     }
 
     /// Asks through one daemon only: a daemon lifts fences only for processes on its own machine.
@@ -116,7 +121,17 @@ async fn first_answer<T>(requests: Vec<impl Future<Output = Result<T, Errno>>>) 
 impl Witness for Pool {
     async fn fence(&self, child: SubvolId) -> Result<(), Errno> {
         let (brick, _) = self.bricks.get(child.0).ok_or(Errno::EINVAL)?;
-        self.ask(&format!("/fence/{brick}"), Some(child.0)).await.map(drop)
+        let answer = self.ask(&format!("/fence/{brick}"), Some(child.0)).await?;
+        let ago_ms = answer.lines().find_map(|line| line.strip_prefix(keys::OTHER_LIFTED)?.trim().parse().ok());
+        // A daemon that has started since the lifting does not know of it.
+        if let (Some(ago_ms), Some(other)) = (ago_ms, self.lifted_at.lock().get_mut(child.0 ^ 1)) {
+            *other = Instant::now().checked_sub(Duration::from_millis(ago_ms));
+        }
+        Ok(())
+    }
+
+    fn lifted_at(&self, child: SubvolId) -> Option<Instant> {
+        *self.lifted_at.lock().get(child.0)?
     }
 }
 

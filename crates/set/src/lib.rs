@@ -13,7 +13,7 @@ pub mod settled;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use mortar_types::{ChildSet, Fops, Gfid, Outcome, SubvolId};
+use mortar_types::{ChildSet, Context, Fops, Gfid, Outcome, SubvolId};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use all_children::Replies;
@@ -52,6 +52,9 @@ pub trait Scheme: Sized + Send + Sync + 'static {
 
     /// Fails unless `replies` may be believed without the children that have not answered.
     fn may_believe(&self, replies: &Replies) -> impl Future<Output = Outcome<()>> + Send;
+
+    /// Those of `vouching` that may have missed a grant of the caller's POSIX locks, although they are a quorum.
+    fn outdated(&self, ctx: &Context, vouching: ChildSet) -> impl Future<Output = Outcome<ChildSet>> + Send;
 }
 
 /// While this is held, a layer begins no work for a brick that returns, so that a successor can take over its memory.

@@ -1,5 +1,6 @@
 //! The pool, by its own rules. It is also the witness of pairs of replicas (`cluster.quorum-type witness`).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use mortar_logic::pool::{
 use mortar_replicate::Witness;
 use mortar_types::{Errno, SubvolId};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::brick::Brick;
@@ -30,6 +32,8 @@ pub(crate) struct Pool {
     trace: Trace,
     /// The first fence that was asked for.
     first_asked: Mutex<Option<String>>,
+    /// When the fence of each brick was last lifted.
+    lifted_at: Mutex<BTreeMap<String, Instant>>,
 }
 
 /// The member that has the copy `number` of each replica set.
@@ -70,7 +74,8 @@ impl Pool {
         apply(&mut state, Command::CreateVolume(volume))?;
         apply(&mut state, Command::StartVolume { name: VOLUME.to_owned(), force: false })?;
         let (net, trace) = (net.clone(), trace.clone());
-        Ok(Arc::new(Self { state: Mutex::new(state), net, trace, first_asked: Mutex::new(None) }))
+        let (first_asked, lifted_at) = Default::default();
+        Ok(Arc::new(Self { state: Mutex::new(state), net, trace, first_asked, lifted_at }))
     }
 
     pub(crate) fn apply(&self, command: Command) -> Result<(), String> {
@@ -126,6 +131,9 @@ impl Pool {
             let begun = lift(false);
             tokio::time::sleep(Duration::from_millis(LIFT_MS)).await;
             let lifted = begun.is_ok() && is_healed() && lift(true).is_ok();
+            if lifted {
+                self.lifted_at.lock().insert(brick.clone(), Instant::now());
+            }
             self.note(61, || format!("the fence of {brick} is lifted: {lifted}"));
         }
     }
@@ -141,16 +149,25 @@ struct OfPair {
     client: usize,
 }
 
+impl OfPair {
+    fn brick(&self, child: SubvolId) -> String {
+        format!("{VOLUME}-client-{}", self.replicas.bricks().start + child.0)
+    }
+}
+
 #[async_trait]
 impl Witness for OfPair {
     async fn fence(&self, child: SubvolId) -> Result<(), Errno> {
         tokio::time::sleep(Duration::from_millis(ANSWER_MS)).await;
-        let brick = format!("{VOLUME}-client-{}", self.replicas.bricks().start + child.0);
-        let client = self.client;
+        let (brick, client) = (self.brick(child), self.client);
         let agreed = self.pool.agree(Command::Fence { volume: VOLUME.to_owned(), brick: brick.clone() });
         self.pool.note(60, || format!("client {client} works without {brick}: {agreed:?}"));
         let asked = || format!("client {client} works without {brick} at {} ms", self.pool.net.now_ms());
         self.pool.first_asked.lock().get_or_insert_with(asked);
         agreed
+    }
+
+    fn lifted_at(&self, child: SubvolId) -> Option<Instant> {
+        self.pool.lifted_at.lock().get(&self.brick(child)).copied()
     }
 }

@@ -1,6 +1,7 @@
 //! The caller: the credential that travels with every fop.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use smallvec::SmallVec;
 
@@ -146,6 +147,9 @@ pub struct Context {
     /// Within a client: when the POSIX locks that the request relies on were known to be held. Locks end with their
     /// connection, so a change fails with ENOTCONN, unsent, unless a quorum of its connections is older.
     pub locked_at: Option<Moment>,
+    /// Within a client, beside `locked_at`: a witness that has passed those locks on without a brick cannot have lifted
+    /// that brick's fence before this time. `None`: at any time.
+    pub locks_safe_until: Option<Instant>,
     /// Within a client: as `locked_at`, for the inodelks and entrylks of a layer above the sets. An eviction ends those too.
     pub internal_locks_at: Option<Moment>,
     /// Within a client: when the replica set's own lock for this change was known to be held. A brick that has lost touch

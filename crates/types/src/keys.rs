@@ -235,6 +235,9 @@ pub const ONLY_INODE: &str = "mortar.only-inode";
 /// connection does not go on over the next one.
 pub const ANSWERS_GREETINGS: &str = "mortar.answers-greetings";
 
+/// Begins a line of the witness's consent to a fence: the other brick's fence was lifted so many milliseconds ago.
+pub const OTHER_LIFTED: &str = "other-lifted";
+
 /// On LK: asks whether the brick grants delegations. Our own repeats the key in its reply if it does. Also the domain of
 /// the notice of contention by which it recalls one.
 pub const DELEGATIONS: &str = "mortar.delegations";

@@ -16,6 +16,8 @@ pub struct ReclaimAnswers {
     pub new: ChildSet,
     /// These were in use without a break since the lock was last known to be held.
     pub unbroken: ChildSet,
+    /// These vouch, but the other one of their pair may have served alone since then. Locks are not healed.
+    pub outdated: ChildSet,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,11 +38,13 @@ impl ReclaimAnswers {
         // Where the bricks that gave the lock away are enough for another owner, only a brick that this client has used
         // all the time shows that they were not used alone.
         let counted = if quorum.is_met(self.taken, children) { self.unbroken } else { ChildSet::all(children) };
+        let counted = counted.minus(self.outdated);
         // New bricks can be a majority. They count once all the others vouch.
         let is_unanimous = !self.vouching.is_empty() && self.vouching.or(self.new) == ChildSet::all(children);
         if is_unanimous || quorum.is_met(self.vouching.and(counted), children) {
             Ownership::Kept
-        } else if quorum.is_met(self.vouching.or(self.away).and(counted), children) {
+        } else if self.outdated.is_empty() && quorum.is_met(self.vouching.or(self.away).and(counted), children) {
+            // Beside an outdated brick nothing is awaited: other hosts would wait for the lock that it holds.
             Ownership::Undecided
         } else {
             Ownership::Lost
@@ -54,12 +58,12 @@ mod tests {
 
     use super::*;
 
-    /// A letter for each brick: `U` vouches and is unbroken, `v` vouches, `t` taken, `a` away, `n` new,
-    /// `?` cannot know.
+    /// A letter for each brick: `U` vouches and is unbroken, `O` also is outdated, `v` vouches, `t` taken, `a` away,
+    /// `n` new, `?` cannot know.
     fn judged(bricks: &str) -> Ownership {
         let of = |letters: &str| bricks.match_indices(|it| letters.contains(it)).map(|(at, _)| SubvolId(at)).collect();
-        let answers =
-            ReclaimAnswers { vouching: of("Uv"), taken: of("t"), away: of("a"), new: of("n"), unbroken: of("U") };
+        let (vouching, unbroken, outdated) = (of("UOv"), of("UO"), of("O"));
+        let answers = ReclaimAnswers { vouching, taken: of("t"), away: of("a"), new: of("n"), unbroken, outdated };
         answers.judge(Quorum::default_for(bricks.len()), bricks.len())
     }
 
@@ -73,5 +77,6 @@ mod tests {
         for (ownership, cases) in cases {
             assert_eq!(cases.map(judged), [ownership; 6], "{cases:?}");
         }
+        assert_eq!(["tO", "Oa"].map(judged), [Ownership::Lost; 2]);
     }
 }

@@ -3,12 +3,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use mortar_testkit::lab::Lab;
+use mortar_testkit::lab::{Host, Lab};
 use mortar_testkit::needs::{self, Need};
 use mortar_testkit::wait;
+use rustix::process::Signal;
 
 use crate::cluster::{self, SPOOL, must};
 use crate::script::Script;
+use crate::{steps, witness};
 
 /// Bricks give the client up after about 6 s. The rest is a margin for a busy machine.
 const PASSES_WITHIN: Duration = Duration::from_secs(60);
@@ -83,21 +85,74 @@ fn passes_on(meanwhile: impl FnOnce(&Lab) -> Result<()>) -> Result<()> {
     cluster::mount_spool(&lab)?;
     cluster::both_bricks_written(&lab)?;
     cluster::mount_at(&lab, "gfs2", SPOOL)?;
+    let kolab = lab.host("kolab");
+    pass_on(&lab, ["kolab", "gfs2"], || kolab.link(false), || meanwhile(&lab).and_then(|()| kolab.link(true)))
+}
+
+/// Has the first of `hosts` take a lock, which the second one gets and gives back between `cut` and `mend`.
+fn pass_on(
+    lab: &Lab,
+    hosts: [&str; 2],
+    cut: impl FnOnce() -> Result<()>,
+    mend: impl FnOnce() -> Result<()>,
+) -> Result<()> {
     let file = format!("{SPOOL}/mbox");
     let go_on = lab.dir().join("go-on");
-    let holder = Script::start(&lab, "kolab", "holder", HOLDER, &format!("{file} {}", go_on.display()))?;
+    let holder = Script::start(lab, hosts[0], "holder", HOLDER, &format!("{file} {}", go_on.display()))?;
     says(&holder, "holds")?;
-    let waiter = Script::start(&lab, "gfs2", "waiter", WAITER, &file)?;
+    let waiter = Script::start(lab, hosts[1], "waiter", WAITER, &file)?;
     says(&waiter, "waits")?;
 
-    lab.host("kolab").link(false)?;
-    let cut = Instant::now();
+    cut()?;
+    let began = Instant::now();
     let said = waiter.finish(PASSES_WITHIN);
-    eprintln!("the waiter ends {:?} after the cut", cut.elapsed());
-    meanwhile(&lab)?;
-    lab.host("kolab").link(true)?;
+    eprintln!("the waiter ends {:?} after the cut", began.elapsed());
+    mend()?;
     let said = said?;
     ensure!(said == "waits\nfirst second\n", "{said}");
     std::fs::write(go_on, "")?;
     holder.finish(PASSES_WITHIN).map(drop)
+}
+
+/// The restarted brick has granted the lock to nobody else, and is the only one that the holder reaches.
+#[test]
+fn a_brick_that_was_fenced_while_a_lock_passed_on_does_not_prove_the_lock() {
+    const CUT: &str = "nft 'table ip cut { chain in { type filter hook input priority 0; ip saddr gfs2 drop; }; }'";
+    let wanted = [wanted(), vec![Need::Program("nft", "nftables")]].concat();
+    if needs::met("a_brick_that_was_fenced_while_a_lock_passed_on_does_not_prove_the_lock", &wanted) {
+        must(witness::mounted().and_then(|lab| {
+            let gfs1 = lab.host("gfs1");
+            cluster::mount_at(&lab, "gfs3", SPOOL)?;
+            let cut = || {
+                gfs1.kill_all();
+                lab.host("kolab").ok(CUT).map(drop)
+            };
+            pass_on(&lab, ["kolab", "gfs3"], cut, || {
+                cluster::start_daemon(gfs1)?;
+                // This succeeds once gfs1 is healed and may serve alone.
+                steps::soon(lab.host("kolab"), &format!("echo mail | dd of={SPOOL}/1. conv=fsync"))
+            })
+        }));
+    }
+}
+
+/// The holder's connection to its own server's brick lasts, and that brick keeps the lock.
+#[test]
+fn a_mount_that_stood_still_while_its_server_was_cut_off_learns_of_its_lost_lock() {
+    if needs::met("a_mount_that_stood_still_while_its_server_was_cut_off_learns_of_its_lost_lock", &wanted()) {
+        must(witness::mounted().and_then(|lab| {
+            let gfs1 = lab.host("gfs1");
+            cluster::mount_at(&lab, "gfs1", SPOOL)?;
+            let cut = || signal_mount(gfs1, Signal::STOP).and_then(|()| gfs1.link(false));
+            pass_on(&lab, ["gfs1", "kolab"], cut, || {
+                let healed = gfs1.link(true).and_then(|()| cluster::healed(&lab, PASSES_WITHIN));
+                signal_mount(gfs1, Signal::CONT).and(healed)
+            })
+        }));
+    }
+}
+
+fn signal_mount(host: &Host, signal: Signal) -> Result<()> {
+    ensure!(host.signal("mount", signal) == 1, "not one mount: {:?}", host.processes());
+    Ok(())
 }

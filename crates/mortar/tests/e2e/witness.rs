@@ -21,7 +21,7 @@ while True:
     os.write(file, b'x'); os.fsync(file); print('written', flush=True); time.sleep(0.5)
 ";
 
-fn mounted() -> Result<Lab> {
+pub(crate) fn mounted() -> Result<Lab> {
     let lab = cluster::lab(3)?;
     let gfs1 = lab.host("gfs1");
     for host in ["gfs2", "gfs3"] {

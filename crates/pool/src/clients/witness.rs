@@ -2,19 +2,23 @@
 //! port 24007 needs no further program:
 //!
 //! * `witness/VOL`: the fenced bricks, a line each;
-//! * `witness/VOL/fence/BRICK`: the caller works without the brick from now on. For hosts that may use the volume;
+//! * `witness/VOL/fence/BRICK`: the caller works without the brick from now on. For hosts that may use the volume.
+//!   The consent says when the other brick's fence was lifted, for the caller's POSIX locks (ADR 28);
 //! * `witness/VOL/lift/BRICK/N` and then `witness/VOL/lifted/BRICK/N`: the brick has been healed. Only processes of this
 //!   machine are believed.
 //!
 //! EPERM: not from this machine. EROFS: the other brick of the pair is fenced. ENOTCONN: the pool has no quorum.
 
+use std::time::{Duration, Instant};
+
 use mortar_api::ErrorKind;
 use mortar_logic::pool::{Command, Member, fence};
 use mortar_rpc::server::Peer;
-use mortar_types::Errno;
+use mortar_types::{Errno, keys};
 
 use super::address_rules;
 use crate::members::node::Node;
+use crate::members::raft::View;
 use crate::members::resolve;
 use crate::volgen::Trust;
 
@@ -32,7 +36,7 @@ pub(crate) async fn answer(node: &Node, words: &str, trust: Trust, from: &Peer) 
         let volume = view.state.volumes.get(words).ok_or(Errno::ENOENT)?;
         return Ok(fence::fenced(&view.state, volume).map(|brick| format!("{brick}\n")).collect::<String>() + "\n");
     };
-    match node.agree(command).await {
+    match node.agree(command.clone()).await {
         Ok(_) => {
             let by = if let Peer::Tcp { remote, .. } = from {
                 remote.ip().to_canonical().to_string()
@@ -40,7 +44,9 @@ pub(crate) async fn answer(node: &Node, words: &str, trust: Trust, from: &Peer) 
                 from.to_string()
             };
             tracing::info!(request = words, by, "agreed as a witness");
-            Ok("agreed\n".to_owned())
+            let ago = other_lifted_ago(&node.view(), &command);
+            let lifted = ago.map(|ago| format!("{} {}\n", keys::OTHER_LIFTED, ago.as_millis()));
+            Ok(format!("agreed\n{}", lifted.unwrap_or_default()))
         }
         Err(error) => {
             tracing::info!(%error, "refused as a witness");
@@ -52,6 +58,19 @@ pub(crate) async fn answer(node: &Node, words: &str, trust: Trust, from: &Peer) 
             })
         }
     }
+}
+
+/// After the pool has agreed to a fence: how long ago the fence of the pair's other brick was lifted.
+fn other_lifted_ago(view: &View, agreed: &Command) -> Option<Duration> {
+    let Command::Fence { volume, brick } = agreed else { return None };
+    let volume = view.state.volumes.get(volume)?;
+    let at = volume.bricks.iter().position(|known| known.brick_id == *brick)?;
+    let other = &volume.bricks.get(at ^ 1)?.brick_id;
+    if fence::fenced(&view.state, volume).any(|fenced| fenced == other) {
+        // This node is behind the leader.
+        return Some(Duration::ZERO);
+    }
+    view.lifted_at.get(other).map(Instant::elapsed)
 }
 
 /// Whether the bricks would admit the caller. A fence from any other host could only do harm.
@@ -118,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_fence_is_written_to_the_log_once() {
+    async fn a_fence_is_written_to_the_log_once_and_its_lifting_is_remembered() {
         let (_dir, mortard) = fixture::mortard().await;
         let node = &mortard.node;
         let brick = |number| NewBrick {
@@ -158,5 +177,11 @@ mod tests {
         ask("v/lift/v-client-0/7").await.expect("begins");
         ask("v/fence/v-client-0").await.expect("is a change again");
         assert!(ask("v/lifted/v-client-0/7").await.is_err());
+
+        let consent = async |words| answer(node, words, Trust::Trusted, &from).await.expect("is agreed");
+        assert_eq!(consent("v/fence/v-client-0").await, "agreed\n");
+        ask("v/lift/v-client-0/8").await.expect("begins");
+        ask("v/lifted/v-client-0/8").await.expect("ends");
+        assert!(consent("v/fence/v-client-1").await.starts_with("agreed\nother-lifted "));
     }
 }

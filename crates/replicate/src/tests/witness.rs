@@ -10,6 +10,7 @@ use mortar_set::SetLayer as _;
 use mortar_types::fop::{Opendir, Readdirp, Stat};
 use mortar_types::{Errno, FopKind, Fops, Gfid, Moment, Request, SubvolId};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::{PENDING, Volume};
 use crate::{WithinReach, Witness};
@@ -280,4 +281,34 @@ async fn a_change_under_a_lock_is_not_sent_to_a_brick_that_has_returned_meanwhil
     assert!(volume.bricks.iter().all(|brick| brick.at(&["f"]).unwrap().data == b"new"));
     client.ctx.locked_at = Some(Moment::now());
     client.write(file, 0, "own").await.unwrap();
+}
+
+/// A witness that has just lifted the fence of every brick that it is asked about.
+struct Lifting;
+
+#[async_trait]
+impl Witness for Lifting {
+    async fn fence(&self, _: SubvolId) -> Result<(), Errno> {
+        Ok(())
+    }
+
+    fn lifted_at(&self, _: SubvolId) -> Option<Instant> {
+        Some(Instant::now())
+    }
+}
+
+/// The mount has stood still between the check of its lock and the change.
+#[tokio::test(start_paused = true)]
+async fn a_change_under_a_lock_is_not_sent_to_a_brick_that_has_been_fenced_meanwhile() {
+    let volume = Volume::new(2);
+    let mut client = volume.client_with(|options| options.witness = true);
+    client.layer.set_witness(Arc::new(Lifting));
+    let file = client.file("f").await;
+    volume.bricks[1].set_up(false);
+    client.ctx.locked_at = Some(Moment::now());
+    client.ctx.locks_safe_until = Some((Instant::now() + Duration::from_secs(3)).into_std());
+    client.write(file, 0, "own").await.unwrap();
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    assert_eq!(client.write(file, 0, "old").await.unwrap_err().errno, Errno::ENOTCONN);
+    assert_eq!(volume.bricks[0].at(&["f"]).unwrap().data, b"own");
 }

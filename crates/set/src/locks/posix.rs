@@ -234,13 +234,18 @@ impl<S: Scheme> PosixCall<'_, S> {
         }
         self.locks.kept.scheme.may_believe(&replies).await?;
         let saying = |errno| replies.select(|_, reply| matches!(reply, Some(Err(failure)) if failure.errno == errno));
-        let answers = ReclaimAnswers {
+        let mut answers = ReclaimAnswers {
             vouching: succeeded(&replies),
             taken: saying(Errno::EAGAIN),
             away: away(&replies),
             new: saying(Errno::ENOLCK).or(super::gone(&replies)).filter(|id| children.get(id).abilities().was_filling),
             unbroken: self.ctx.locked_at.map_or(ChildSet::NONE, |moment| children.up_since(moment)),
+            outdated: ChildSet::NONE,
         };
+        let is_contested = !answers.taken.or(answers.away).is_empty();
+        if is_contested && answers.judge(children.quorum, children.len()) == Ownership::Kept {
+            answers.outdated = self.locks.kept.scheme.outdated(self.ctx, answers.vouching).await?;
+        }
         Ok((replies, answers))
     }
 

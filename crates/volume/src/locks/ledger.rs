@@ -4,13 +4,19 @@ pub(super) mod delegation;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use mortar_logic::locks::{Book, BookedLock};
 use mortar_types::fop::{Flock, Lk, LockType};
 use mortar_types::{Context, Effect, Gfid, LkOwner, Moment, Pid, Request};
 use tokio::sync::RwLock;
+use tokio::time::Instant;
 
 use delegation::{Delegation, Demand};
+
+/// For how long a reply of the bricks shows that locks are safe. Bricks keep a silent mount's locks for longer, and a
+/// fence takes as long to lift.
+const SAFE_FOR: Duration = Duration::from_secs(3);
 
 /// The locks on one file.
 #[derive(Default)]
@@ -22,6 +28,8 @@ pub(super) struct FileLocks {
     threads: HashMap<LkOwner, Pid>,
     /// When the locks were last known to be held. `None` if the bricks could not be asked at some time since.
     pub(super) held_at: Option<Moment>,
+    /// Until when the locks were safe. Unless they are in doubt, [`Ledger::safe_until`] counts too.
+    safe_until: Option<Instant>,
     /// A brick that is up lacks a lock.
     pub(super) is_incomplete: bool,
     pub(super) delegation: Option<Delegation>,
@@ -38,6 +46,11 @@ impl FileLocks {
     pub(super) fn end(&mut self, end: impl Fn(&mut Book)) {
         end(&mut self.held);
         end(&mut self.lost);
+    }
+
+    /// Notes that all locks were reclaimed by requests that began at `began`, by the clock at `sent`.
+    pub(super) fn reclaimed(&mut self, (began, sent): (Moment, Instant), is_everywhere: bool) {
+        (self.held_at, self.safe_until, self.is_incomplete) = (Some(began), Some(sent + SAFE_FOR), !is_everywhere);
     }
 
     pub(super) fn lose(&mut self, lock: &BookedLock) {
@@ -74,6 +87,8 @@ pub(super) struct Ledger {
     troubled: BTreeSet<Gfid>,
     /// When a brick has last come or gone.
     bricks_changed: Option<Moment>,
+    /// Until when the locks that are not in doubt are safe.
+    safe_until: Option<Instant>,
     demands: HashMap<Gfid, Demand>,
     /// How many delegations have been asked for.
     delegations: u64,
@@ -134,13 +149,52 @@ impl Ledger {
     }
 
     pub(super) fn doubt_all(&mut self, now: Moment) {
-        self.bricks_changed = Some(now);
         self.troubled = self.files.keys().copied().collect();
+        for gfid in self.troubled.clone() {
+            self.pin_safe_until(gfid);
+        }
+        self.bricks_changed = Some(now);
     }
 
-    /// Records the grant of a lock that was requested at `asked`.
-    pub(super) fn granted(&mut self, ctx: &Context, lk: &Lk, asked: Moment, is_everywhere: bool) {
-        self.files.entry(lk.gfid).or_default();
+    /// Doubts all locks if the bricks have not replied lately. A mount that has stood still may not know yet that one of
+    /// them has given it up.
+    pub(super) fn doubt_unsafe(&mut self, now: Instant) {
+        if !self.is_empty() && self.safe_until < Some(now) {
+            self.doubt_all(Moment::now());
+            self.safe_until = Some(now + SAFE_FOR);
+        }
+    }
+
+    /// Notes that the bricks have replied to a request that was sent to all of them at `sent`.
+    pub(super) fn heard(&mut self, sent: Instant) {
+        self.doubt_unsafe(sent);
+        self.safe_until = self.safe_until.max(Some(sent + SAFE_FOR));
+    }
+
+    pub(super) const fn safe_until(&self) -> Option<Instant> {
+        self.safe_until
+    }
+
+    /// Returns until when the file's locks were safe, and keeps that for the time in which they are in doubt.
+    pub(super) fn pin_safe_until(&mut self, gfid: Gfid) -> Option<Instant> {
+        let of_all = self.safe_until.filter(|_| !self.is_doubted(gfid));
+        let file = self.files.get_mut(&gfid)?;
+        file.safe_until = file.safe_until.max(of_all);
+        file.safe_until
+    }
+
+    /// The entry of a file on which a lock was requested at `sent`.
+    fn enter(&mut self, gfid: Gfid, sent: Instant) -> &mut FileLocks {
+        let safe_until = Some(sent + SAFE_FOR);
+        if self.is_empty() {
+            self.safe_until = safe_until;
+        }
+        self.files.entry(gfid).or_insert_with(|| FileLocks { safe_until, ..FileLocks::default() })
+    }
+
+    /// Records the grant of a lock that was requested at `asked`, by the clock at `sent`.
+    pub(super) fn granted(&mut self, ctx: &Context, lk: &Lk, (asked, sent): (Moment, Instant), is_everywhere: bool) {
+        self.enter(lk.gfid, sent);
         self.change(lk.gfid, |file| {
             file.held_at = if file.held.is_empty() { Some(asked) } else { file.held_at.min(Some(asked)) };
             file.is_incomplete |= !is_everywhere;

@@ -71,7 +71,11 @@ impl HeldLocks {
 
     /// Fails unless all locks that the request relies on are held.
     pub(crate) async fn check(&self, ctx: &Context, request: &Request) -> Outcome<()> {
-        let doubted = self.ledger.lock().doubted_by(ctx, request);
+        let doubted = {
+            let mut ledger = self.ledger.lock();
+            ledger.doubt_unsafe(Instant::now());
+            ledger.doubted_by(ctx, request)
+        };
         for gfid in doubted {
             Box::pin(self.settle(gfid)).await?;
         }
@@ -121,7 +125,7 @@ impl HeldLocks {
 
     async fn ask(&self, ctx: &Context, mut lk: Lk) -> Outcome<Reply> {
         lk.xdata.get_or_insert_default().set(keys::DELEGATIONS, Value::Int(1));
-        let asked = Moment::now();
+        let asked = (Moment::now(), Instant::now());
         let reply = self.send_watched(ctx, &lk).await?;
         let mut ledger = self.ledger.lock();
         ledger.granted(ctx, &lk, asked, reclaim::is_everywhere(&reply));
@@ -201,7 +205,8 @@ impl Fops for HeldLocks {
             _ => {
                 self.check(ctx, &request).await?;
                 let locked_at = ledger::changes(&request).then(Moment::now);
-                return self.child.call(&Context { locked_at, ..ctx.clone() }, request).await;
+                let locks_safe_until = self.ledger.lock().safe_until().map(Instant::into_std);
+                return self.child.call(&Context { locked_at, locks_safe_until, ..ctx.clone() }, request).await;
             }
         };
         Ok(ended?.unwrap_or_else(|| AckReply { xdata: None }.into()))

@@ -28,11 +28,12 @@ pub(super) async fn keep(layer: Weak<HeldLocks>, doubted: Arc<Notify>) {
         let reclaim = |gfid| layer.reclaim(gfid, true);
         futures::stream::iter(due).map(reclaim).buffer_unordered(FILES_AT_A_TIME).count().await;
         if is_quiet && !layer.ledger.lock().is_empty() {
-            // An idle mount would not notice that a brick has given it up. The reply does not matter.
+            // An idle mount would not notice that a brick has given it up. What they reply does not matter.
             let (ctx, statfs) = (Context::default(), Statfs { gfid: Gfid::ROOT, xdata: None });
+            let sent = Instant::now();
             tokio::select! {
                 biased;
-                _ = layer.child.fop(&ctx, statfs) => {}
+                _ = layer.child.fop(&ctx, statfs) => layer.ledger.lock().heard(sent),
                 () = doubted.notified() => doubted.notify_one(),
             }
         }
@@ -58,8 +59,8 @@ impl HeldLocks {
     pub(super) async fn reclaim(&self, gfid: Gfid, completes: bool) -> Outcome<()> {
         let order = self.ledger.lock().order(gfid);
         let _in_order = order.write().await;
-        let began = Moment::now();
-        let (held, locked_at, delegation) = {
+        let began = (Moment::now(), Instant::now());
+        let (held, locked_at, safe_until, delegation) = {
             let mut ledger = self.ledger.lock();
             // The last lock may have ended during the wait, and a new one has another order.
             let Some(file) = ledger.file(gfid).filter(|_| Arc::ptr_eq(&order, &ledger.order(gfid))) else {
@@ -71,15 +72,16 @@ impl HeldLocks {
             }
             let (held, held_at) = (file.held.all(), file.held_at);
             ledger.in_use(gfid).into_iter().for_each(|delegation| delegation.stage = Stage::Ending);
-            (held, held_at, ledger.delegation(gfid).cloned())
+            (held, held_at, ledger.pin_safe_until(gfid), ledger.delegation(gfid).cloned())
         };
+        let locks_safe_until = safe_until.map(Instant::into_std);
         let used = delegation.as_ref().filter(|delegation| delegation.stage == Stage::Ending);
         if let Some(delegation) = used {
             self.withdraw_changed(delegation, &held).await;
         }
         let (mut kept, mut is_complete) = (Vec::new(), true);
         for lock in held {
-            let ctx = Context { locked_at, lk_owner: lock.flock.owner.clone(), ..Context::default() };
+            let ctx = Context { locked_at, locks_safe_until, lk_owner: lock.flock.owner.clone(), ..Context::default() };
             let mut request = request(&lock);
             if let Some(delegation) = used {
                 request.xdata.get_or_insert_default().set(keys::LOCK_DELEGATED, Value::Uint(delegation.number));
@@ -103,7 +105,7 @@ impl HeldLocks {
         self.ledger.lock().change(gfid, |file| {
             // A lock that was granted meanwhile needs another round.
             if file.held.all() == kept {
-                (file.held_at, file.is_incomplete) = (Some(began), !is_complete);
+                file.reclaimed(began, is_complete);
             }
         });
         if let Some(delegation) = &delegation {

@@ -1,8 +1,9 @@
 //! The state machine for openraft: applies commands, stores the result, shows it to the rest of the daemon.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::Cursor;
 use std::sync::Arc;
+use std::time::Instant;
 
 use mortar_logic::pool::{self, Applied, Command, PoolConfig};
 use openraft::storage::RaftStateMachine;
@@ -24,6 +25,8 @@ pub(crate) struct View {
     pub state: PoolConfig,
     /// The last commands that this process has seen change the state.
     pub(super) recent: VecDeque<Arc<AppliedEntry>>,
+    /// When this process has last seen the fence of each brick lifted.
+    pub lifted_at: BTreeMap<String, Instant>,
 }
 
 /// More commands than a pool takes while one of them waits for an election.
@@ -50,12 +53,13 @@ pub(super) struct Machine {
     /// What was stored last; read from the file at the first use.
     current: Option<StoredMachine>,
     recent: VecDeque<Arc<AppliedEntry>>,
+    lifted_at: BTreeMap<String, Instant>,
     view: watch::Sender<Arc<View>>,
 }
 
 impl Machine {
     pub(super) const fn new(database: Database, view: watch::Sender<Arc<View>>) -> Self {
-        Self { database, current: None, recent: VecDeque::new(), view }
+        Self { database, current: None, recent: VecDeque::new(), lifted_at: BTreeMap::new(), view }
     }
 
     async fn current(&mut self) -> Result<&mut StoredMachine, StorageError<Uuid>> {
@@ -78,6 +82,9 @@ impl Machine {
 
     fn note(&mut self, index: u64, command: Command, applied: &Applied) {
         if applied.changed {
+            if let Command::LiftFence { brick, done: true, .. } = &command {
+                self.lifted_at.insert(brick.clone(), Instant::now());
+            }
             self.recent.truncate(RECENT_MAX - 1);
             self.recent.push_front(Arc::new(AppliedEntry { index, command, applied: applied.clone() }));
         }
@@ -89,6 +96,7 @@ impl Machine {
             applied_index,
             state: machine.state.clone(),
             recent: self.recent.clone(),
+            lifted_at: self.lifted_at.clone(),
         }));
         self.current = Some(machine);
     }

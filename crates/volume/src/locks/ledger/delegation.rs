@@ -107,7 +107,7 @@ impl Ledger {
         }
         if lk.cmd != LockCmd::Get {
             cov_mark::hit!(lock_granted_under_delegation);
-            self.granted(ctx, lk, held_at, true);
+            self.granted(ctx, lk, (held_at, now), true);
         }
         Step::Free
     }
@@ -124,19 +124,20 @@ impl Ledger {
             let may_wait = lk.cmd == LockCmd::SetWait && self.held_by(lk.gfid, &flock.owner).is_none();
             return may_wait.then_some(Step::Drain);
         }
-        let file = self.files.entry(lk.gfid).or_default();
+        let number = self.delegations + 1;
+        let file = self.enter(lk.gfid, now);
         let in_order = Arc::clone(&file.order).try_write_owned().ok()?;
         let on_bricks = file.held.all();
         if on_bricks.is_empty() {
             file.held_at = Some(Moment::now());
         }
-        self.delegations += 1;
-        let (number, covered) = (self.delegations, on_bricks.iter().map(|lock| &lock.flock).fold(wanted, cover));
+        let covered = on_bricks.iter().map(|lock| &lock.flock).fold(wanted, cover);
         let lock =
             BookedLock { gfid: lk.gfid, fd: lk.fd, flock: Flock { owner: LkOwner::of_delegation(number), ..covered } };
         let (stage, recalled) = (Stage::Asked, Arc::default());
         let delegation = Delegation { number, lock, stage, on_bricks, is_closed: false, recalled, used: now };
         file.delegation = Some(delegation.clone());
+        self.delegations = number;
         Some(Step::Delegate(Box::new(delegation), in_order))
     }
 
