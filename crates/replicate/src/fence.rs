@@ -9,6 +9,7 @@
 //! ([`crate::Newcomers`]). And work that no user has asked for must not split the copies: neither a mover's
 //! ([`WithinReach`]) nor a reader's repair ([`Context::only_reads`]).
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -108,17 +109,18 @@ pub(crate) struct Fences {
     rulings: Mutex<SubvolMap<Option<Ruling>>>,
     /// Held while the witness is asked.
     asking: tokio::sync::Mutex<()>,
+    is_retired: AtomicBool,
 }
 
 impl Fences {
     pub(crate) fn new(children: Arc<Children>, options: &Options) -> Self {
         let bricks = SubvolMap::from_fn(children.len(), |id| Arc::clone(children.get(id)));
         let rulings = Mutex::new(SubvolMap::filled(children.len(), None));
-        let (newcomers, witness, asking) = Default::default();
+        let (newcomers, witness, asking, is_retired) = Default::default();
         let all: Vec<_> = bricks.iter().map(|(_, brick)| Arc::clone(brick)).collect();
         let for_readers = WithinReach::new(options, &all);
         let (marks, is_witnessed) = (options.keys.clone(), options.witness);
-        Self { children, bricks, marks, newcomers, witness, is_witnessed, for_readers, rulings, asking }
+        Self { children, bricks, marks, newcomers, witness, is_witnessed, for_readers, rulings, asking, is_retired }
     }
 
     /// The children that are not known to have been filled.
@@ -138,6 +140,12 @@ impl Fences {
     pub(crate) fn set_witness(&self, witness: Arc<dyn Witness>) {
         // The first witness stays: a layer belongs to one pool.
         let _ = self.witness.set(witness);
+    }
+
+    /// Asks for no more fences. A layer that has a successor does not hear of children that return, and a wait for a lock
+    /// may end in it at any later time.
+    pub(crate) fn retire(&self) {
+        self.is_retired.store(true, Ordering::Relaxed);
     }
 
     /// See [`Witness::abstains`].
@@ -266,6 +274,7 @@ impl Fences {
     async fn ruling(&self, witness: &dyn Witness, id: SubvolId) -> Result<(), Errno> {
         match self.last_answer(id) {
             Some(answer) => answer,
+            None if self.is_retired.load(Ordering::Relaxed) => Err(Errno::ENOTCONN),
             None => Box::pin(self.ask(witness, id)).await,
         }
     }

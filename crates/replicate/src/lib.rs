@@ -140,6 +140,7 @@ impl Replicate {
         assert_eq!(options.keys.pending.len(), subvolumes.len(), "one pending key per subvolume");
         let runtime = tokio::runtime::Handle::current();
         let children = Arc::new(Children::new(options.name.clone(), options.quorum, options.arbiter_count, subvolumes));
+        before.inspect(|before| before.fences.retire());
         let before = before.map(|before| (&before.upcalls.connections, children.inherit(&before.children)));
         let upwards = Arc::new(Upwards::new(children.any_up()));
         let fences = Arc::new(Fences::new(Arc::clone(&children), &options));

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{PENDING, Volume};
-use crate::{WithinReach, Witness};
+use crate::{Replicate, WithinReach, Witness};
 
 /// A witness that grants every fence and records the fenced children.
 #[derive(Default)]
@@ -311,4 +311,20 @@ async fn a_change_under_a_lock_is_not_sent_to_a_brick_that_has_been_fenced_meanw
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert_eq!(client.write(file, 0, "old").await.unwrap_err().errno, Errno::ENOTCONN);
     assert_eq!(volume.bricks[0].at(&["f"]).unwrap().data, b"own");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_layer_that_has_a_successor_fences_no_brick() {
+    let volume = Volume::new(2);
+    let old = volume.client_with(|options| options.witness = true);
+    let witness = Arc::new(Agreeing::default());
+    old.layer.set_witness(Arc::clone(&witness) as Arc<dyn Witness>);
+    super::idle().await;
+    volume.bricks[1].set_up(false);
+    let connections = (0..2).map(|at| Arc::clone(old.layer.children.get(SubvolId(at)))).collect();
+    let _new = Replicate::replacing(Some(&old.layer), old.layer.options().clone(), connections);
+    volume.bricks[1].set_up(true);
+    super::idle().await;
+    assert_eq!(old.mkdir(Gfid::ROOT, "late").await.unwrap_err().errno, Errno::ENOTCONN);
+    assert_eq!(*witness.0.lock(), []);
 }
