@@ -203,6 +203,7 @@ fn moves_along(key: &str) -> bool {
         || key.starts_with(keys::XATTR_AFR_PREFIX)
         || key.starts_with("trusted.ec.")
         || key.starts_with("trusted.pgfid.")
+        || key.starts_with("trusted.SGI_ACL_")
         || key.starts_with("trusted.glusterfs.protect.")
         || key.starts_with(keys::XATTR_GFID2PATH_PREFIX);
     !own && NAMESPACES.iter().any(|namespace| key.starts_with(namespace))
@@ -254,6 +255,7 @@ mod tests {
             "trusted.afr.v-client-0",
             "trusted.glusterfs.dht.linkto",
             keys::XATTR_MIGRATE_MODE,
+            "trusted.SGI_ACL_FILE",
             "trusted.gfid2path.0",
             "x",
         ] {

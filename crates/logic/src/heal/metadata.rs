@@ -66,15 +66,16 @@ impl Attributes {
 /// Whether an xattr is user-visible state that all replicas must share (`afr_is_xattr_ignorable`). A brick's own xattrs
 /// (changelogs, identity, times, quota's sums) are not. Keys without a Linux namespace are replies of the brick, not
 /// xattrs. A client's SELinux label is stored as `trusted.glusterfs.selinux`; `security.selinux` belongs to the brick's
-/// host.
+/// host. Older bricks on XFS list each ACL again as `trusted.SGI_ACL_*`, whose removal removes the ACL.
 pub fn is_healed_xattr(name: &str) -> bool {
     const NAMESPACES: [&str; 4] = ["user.", "trusted.", "security.", "system.posix_acl_"];
-    const OWN: [&str; 10] = [
+    const OWN: [&str; 11] = [
         "trusted.afr.",
         keys::XATTR_DHT_CRASHED,
         "trusted.gfid",
         "trusted.pgfid.",
         "trusted.ec.",
+        "trusted.SGI_ACL_",
         "trusted.mortar.",
         "trusted.glusterfs.volume-id",
         "trusted.glusterfs.mdata",
@@ -321,6 +322,14 @@ mod tests {
             check(&matrix, &[dir(1), dir(2)]),
             MetadataDecision::Heal(MetadataPlan { source: SubvolId(1), resolved_split_brain: true, .. })
         ));
+    }
+
+    #[test]
+    fn a_copy_on_an_older_brick_does_not_differ_by_the_second_name_of_its_acl() {
+        let acl = Bytes::from_static(b"acl");
+        let of = |names: &[&str]| Attributes::new(&Iatt::default(), names.iter().map(|name| (*name, &acl)));
+        let older = of(&["system.posix_acl_access", "trusted.SGI_ACL_FILE", "trusted.SGI_ACL_DEFAULT"]);
+        assert!(older.is_like(&of(&["system.posix_acl_access"])));
     }
 
     #[test]
