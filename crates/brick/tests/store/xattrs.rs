@@ -43,16 +43,19 @@ fn xattrs_are_set_read_listed_and_removed() {
 }
 
 #[test]
-fn the_second_name_that_xfs_gives_an_acl_is_not_listed() {
+fn the_second_name_that_xfs_gives_an_acl_is_listed_only_for_heals_and_cannot_be_removed() {
     let Some(brick) = Brick::new() else { return };
     let gfid = brick.create(Gfid::ROOT, "f", b"").expect("it is new");
     // The count of entries, and for each its tag, id and rights: the owner, a user, the group, the mask and others.
     let entries = [1_u32, 2, 4, 0x10, 0x20].map(|tag| [tag, 5, 6 << 16].map(u32::to_be_bytes).concat());
     brick.setxattr(gfid, "trusted.SGI_ACL_FILE", &[vec![0, 0, 0, 5], entries.concat()].concat()).expect("it is set");
+    let removal = Removexattr { gfid, name: bytes("trusted.SGI_ACL_FILE"), xdata: None };
+    assert_eq!(brick.call(removal).map(drop), Err(Errno::ENODATA));
     let listed = brick.call(Getxattr { gfid, name: None, xdata: None }).expect("it lists").dict;
     let xdata = Some(Dict::new().with("list-xattr", Value::Int(1)));
     let for_heals = brick.call(Stat { gfid, xdata }).expect("it is there").xdata;
-    assert_eq!([listed, for_heals].iter().flatten().flat_map(Dict::keys).find(|key| key.contains("SGI")), None);
+    let has_it = |names: Option<Dict>| names.iter().flat_map(Dict::keys).any(|key| key.contains("SGI"));
+    assert_eq!([listed, for_heals].map(has_it), [false, true]);
 }
 
 /// A client that shards files asks for the whole file's size this way, and fails the call without it.

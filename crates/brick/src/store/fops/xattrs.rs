@@ -224,6 +224,10 @@ impl Xattrs<'_> {
         if name == FILLING {
             return if ctx.pid == Pid::SELF_HEAL_DAEMON { self.old_files.end_filling() } else { Err(Errno::EPERM) };
         }
+        if is_acl_of_xfs(name.as_bytes()) {
+            // An older heal, whose source does not list it.
+            return Err(Errno::ENODATA);
+        }
         let name = match name {
             acl_text::ACCESS_KEY => XATTR_ACL_ACCESS,
             acl_text::DEFAULT_KEY => XATTR_ACL_DEFAULT,
@@ -292,8 +296,9 @@ fn labels_files() -> bool {
 }
 
 /// XFS lists each ACL a second time, in its own format. On another file system a copy of that would be an ordinary
-/// xattr, and its removal on XFS removes the ACL.
-pub(super) fn is_acl_of_xfs(name: &[u8]) -> bool {
+/// xattr, and its removal on XFS removes the ACL. `list-xattr` still has it: the heal of 557c114 would remove it from
+/// an older brick's copy if this one lacked it.
+fn is_acl_of_xfs(name: &[u8]) -> bool {
     matches!(name, b"trusted.SGI_ACL_FILE" | b"trusted.SGI_ACL_DEFAULT")
 }
 

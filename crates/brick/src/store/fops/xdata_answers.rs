@@ -178,7 +178,6 @@ pub(crate) fn is_listed(name: &[u8]) -> bool {
         b"*.glusterfs.volume-mark*",
     ];
     !OWN.contains(&name)
-        && !super::xattrs::is_acl_of_xfs(name)
         && !name.starts_with(XATTR_GFID2PATH_PREFIX.as_bytes())
         && !PATTERNS.iter().any(|pattern| wildcard(pattern, name))
 }
