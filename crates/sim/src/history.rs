@@ -481,6 +481,12 @@ impl History {
         names.collect()
     }
 
+    /// Whether an acknowledged change has ever given a name to this inode.
+    pub fn has_named(&self, name: &Register, gfid: Gfid) -> bool {
+        let inner = self.inner.lock();
+        inner.registers.get(name).is_some_and(|all| all.writes.iter().any(|write| write.value == Value::Inode(gfid)))
+    }
+
     /// All lines that any actor has tried to append to a log.
     fn lines_of(&self, log: Gfid) -> Vec<u64> {
         let inner = self.inner.lock();

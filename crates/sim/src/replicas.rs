@@ -6,15 +6,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use async_trait::async_trait;
+use bytes::Bytes;
 use mortar_brick::upcall::LOST_AFTER;
 use mortar_fakes::disk::{Node, Tree};
 use mortar_fakes::rng::Rng;
 use mortar_heal::sweep::{self, Progress};
-use mortar_heal::{Healable as _, ReplicaSet};
+use mortar_heal::{Healable as _, ReplicaSet, hook};
 use mortar_logic::heal::Resolve;
 use mortar_logic::heal::blocks::Algorithm;
 use mortar_logic::replicate::changelog::Keys;
-use mortar_replicate::Options;
+use mortar_replicate::{HealHook, Options};
 use mortar_types::{ChildSet, Fops, Gfid, SubvolId};
 use mortar_volume::pace::Slots;
 
@@ -113,6 +115,18 @@ impl Replicas {
             check_names(id, tree)?;
         }
         Ok(())
+    }
+}
+
+/// Of a mount's heals, only that for which a refused change waits. The others would hide what the heal daemon misses.
+pub(crate) struct HealOnRefusal(pub(crate) Arc<hook::Healer>);
+
+#[async_trait]
+impl HealHook for HealOnRefusal {
+    fn suspect(&self, _gfid: Gfid, _parent: Gfid, _name: &Bytes) {}
+
+    async fn heal_directory(&self, gfid: Gfid) -> bool {
+        self.0.heal_directory(gfid).await
     }
 }
 

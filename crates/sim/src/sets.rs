@@ -42,7 +42,7 @@ use crate::managed::{MOVING, ManagedVolume, Reconnect, VolumeAdmin};
 use crate::net::Net;
 use crate::pair::Event;
 use crate::plant::Plant;
-use crate::replicas::{Replicas, handles, heal_now_and_then, heal_to_the_end, may_have_gaps};
+use crate::replicas::{HealOnRefusal, Replicas, handles, heal_now_and_then, heal_to_the_end, may_have_gaps};
 use crate::rules::{Host, Rule, Together};
 use crate::scenario::{FAULTS_MS, RECOVERY_MS, Scenario, Setup};
 use crate::trace::Trace;
@@ -233,10 +233,15 @@ impl SetsPlay {
             if let Some(pool) = &self.pool {
                 set.set_witness(pool.of(replicas, number));
             }
+            let healer = || {
+                let healed = replicas.healer(handles(&links[replicas.bricks()]));
+                hook::Healer::spawn(ReplicaSet { is_witnessed: self.pool.is_some(), ..healed })
+            };
             if matches!(self.setup.faults.pair, Some([_, Event::NewDisk])) {
                 // Beside a new brick and one that is behind, calls depend on the mount's own heals.
-                let healed = replicas.healer(handles(&links[replicas.bricks()]));
-                set.set_heal_hook(hook::Healer::spawn(ReplicaSet { is_witnessed: self.pool.is_some(), ..healed }));
+                set.set_heal_hook(healer());
+            } else if self.setup.patient {
+                set.set_heal_hook(Arc::new(HealOnRefusal(healer())));
             }
             sets.push(set);
         }

@@ -86,18 +86,18 @@ impl Actor {
         if (old_parent, &old_name) == (new_parent, &new_name) {
             return "rename";
         }
+        let target = self.name_in(new_parent, new_name.clone());
         let begun = self.begin(
             || format!("rename {old_parent}/{old_name:?} to {new_parent}/{new_name:?}"),
-            vec![
-                (self.name_in(old_parent, old_name.clone()), Value::Absent),
-                (self.name_in(new_parent, new_name.clone()), Value::AnyInode),
-            ],
+            vec![(self.name_in(old_parent, old_name.clone()), Value::Absent), (target.clone(), Value::AnyInode)],
         );
         let request = Rename { old_parent, new_parent, old_name, new_name, xdata: None };
         let outcome = self.fops.fop(&self.ctx(), request).await;
-        // A rename onto another name of the same file does nothing (rename(2)).
-        let has_names =
-            self.stage.history.has_lost_power() && outcome.as_ref().is_ok_and(|reply| reply.stat.nlink != 1);
+        // A rename onto another name of the same file does nothing (rename(2)). Until the heal, each of the two
+        // names may be on another copy, which counts one link.
+        let history = &self.stage.history;
+        let has_names = history.has_lost_power()
+            && outcome.as_ref().is_ok_and(|reply| reply.stat.nlink != 1 || history.has_named(&target, reply.stat.gfid));
         self.end(begun.perhaps_nothing(has_names), &outcome, |reply| Some(Value::Inode(reply.stat.gfid)));
         "rename"
     }
