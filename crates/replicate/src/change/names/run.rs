@@ -67,10 +67,14 @@ impl NameChanges {
         let mut opened = OpenedByCreate::new(&self.fds, ctx, &replies);
         let with_new_layout = self.undo.take_back_if_misplaced(ctx, &request, &mut replies).await;
         let good = self.informed.after(plan, &request, &replies, begun.informed, know_file).await;
-        // If no copy is informed, a set with a quorum keeps that result and refuses the change; a set without one goes
-        // on.
-        let good = good.filter(|good| !good.is_empty() || self.children.quorum.is_configured());
         fail_other_gfids(&mut replies, good);
+        // If no copy is informed, a set with a quorum keeps that result and refuses the change, unless all copies have
+        // made it. A set without one goes on.
+        let is_unanimous = replies.iter().all(|(_, reply)| matches!(reply, Some(Ok(_))));
+        if is_unanimous && good == Some(ChildSet::NONE) {
+            cov_mark::hit!(accused_copies_have_all_made_the_change);
+        }
+        let good = good.filter(|good| !good.is_empty() || self.children.quorum.is_configured() && !is_unanimous);
         let informed = good.unwrap_or_else(|| self.children.everybody());
         // An uncertain refusal is honoured only for a new name, which can be undone. A rename cannot.
         let can_undo = matches!(request.made_and_removed(), (Some(_), None));
