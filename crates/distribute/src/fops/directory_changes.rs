@@ -300,8 +300,8 @@ impl DirectoryChanges {
             holder_of(ctx, &set, new_hashed, &old),
             holder_of(ctx, &set, new_hashed, &new)
         );
-        let has_changed = at_old.into_iter().chain(at_next.filter(Iatt::is_dir)).any(|stat| stat.gfid != gfid)
-            || at_new.is_some_and(|stat| stat.is_dir() && Some(stat.gfid) != target);
+        let has_changed = at_old?.into_iter().chain(at_next?.filter(Iatt::is_dir)).any(|stat| stat.gfid != gfid)
+            || at_new?.is_some_and(|stat| stat.is_dir() && Some(stat.gfid) != target);
         if old_left? || new_left? || has_changed {
             return Err(Errno::ESTALE.into());
         }
@@ -332,13 +332,24 @@ impl DirectoryChanges {
 }
 
 /// The inode that has a name now, which may be another than the remembered one. A single subvolume is not asked, because
-/// its rename is one step.
-async fn holder_of(ctx: &Context, set: &Subvols, hashed: SubvolId, (parent, name): &(Gfid, Bytes)) -> Option<Iatt> {
+/// its rename is one step. Fails if the subvolume cannot tell, as when its copies have two inodes of that name.
+async fn holder_of(
+    ctx: &Context,
+    set: &Subvols,
+    hashed: SubvolId,
+    (parent, name): &(Gfid, Bytes),
+) -> Outcome<Option<Iatt>> {
     if set.len() == 1 {
-        return None;
+        return Ok(None);
     }
     let lookup = Lookup { parent: *parent, name: name.clone(), ..nameless(Gfid::NULL) };
-    set.get(hashed).fop(&internal(ctx), lookup).await.ok().map(|found| found.stat)
+    match set.get(hashed).fop(&internal(ctx), lookup).await {
+        Err(failure) if matches!(failure.errno, Errno::EIO | Errno::ENOTCONN) => {
+            cov_mark::hit!(directory_is_not_renamed_while_its_name_is_in_doubt);
+            Err(failure)
+        }
+        found => Ok(found.ok().map(|found| found.stat)),
+    }
 }
 
 /// Renames the directory `gfid` on all subvolumes, first where the new name belongs. When a subvolume fails, the others get the old

@@ -481,3 +481,26 @@ fn a_sharded_append_waits_for_the_heal_of_attributes_from_the_arbiter() {
     cov_mark::check!(change_waits_while_only_the_arbiter_has_the_attributes);
     check([18_030_545]);
 }
+
+#[test]
+fn a_change_that_no_copy_can_judge_waits_for_the_heal_of_its_directory() {
+    cov_mark::check!(refused_change_waits_for_a_heal);
+    check([23_005_606]);
+}
+
+#[test]
+fn a_create_that_all_copies_have_made_succeeds_although_they_accuse_each_other() {
+    cov_mark::check!(accused_copies_have_all_made_the_change);
+    check([23_020_187]);
+}
+
+#[test]
+fn a_directory_is_not_renamed_on_a_set_whose_copies_have_two_of_that_name() {
+    cov_mark::check!(directory_is_not_renamed_while_its_name_is_in_doubt);
+    check([23_024_267]);
+}
+
+#[test]
+fn a_rename_between_two_names_that_a_blackout_has_left_does_nothing() {
+    check([23_003_068, 23_014_648]);
+}
