@@ -15,7 +15,7 @@ impl NameChanges {
         let (dir, name) = (lookup.parent, &lookup.name);
         let request: Request = Lookup { gfid: Gfid::NULL, name: name.clone(), xdata: None, ..*lookup }.into();
         let turn = self.take_turn(ctx, &request).await?;
-        let begun = self.begin(&request, &turn.plan, &turn.gates).await?;
+        let begun = self.begin_patiently(ctx, &request, &turn).await?;
         let sessions = self.children.disk_sessions();
         let replies = self.children.broadcast(&Context::internal(ctx.pid), begun.targets, &request).await;
         let seen = replies.map(|_, reply| named(reply.as_ref()).map(|(there, _)| there));
