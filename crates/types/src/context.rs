@@ -1,12 +1,14 @@
 //! The caller: the credential that travels with every fop.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use smallvec::SmallVec;
 
 use crate::fop::Flock;
 use crate::{Belief, Gfid, LockTerm, Moment, Timespec};
+
+#[expect(clippy::disallowed_types, reason = "only carried: the layers above read the clock")]
+type Deadline = std::time::Instant;
 
 /// The owner of a lock: opaque bytes chosen by the client; two requests belong together when they are equal.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Debug)]
@@ -149,7 +151,7 @@ pub struct Context {
     pub locked_at: Option<Moment>,
     /// Within a client, beside `locked_at`: a witness that has passed those locks on without a brick cannot have lifted
     /// that brick's fence before this time. `None`: at any time.
-    pub locks_safe_until: Option<Instant>,
+    pub locks_safe_until: Option<Deadline>,
     /// Within a client: as `locked_at`, for the inodelks and entrylks of a layer above the sets. An eviction ends those too.
     pub internal_locks_at: Option<Moment>,
     /// Within a client: when the replica set's own lock for this change was known to be held. A brick that has lost touch
