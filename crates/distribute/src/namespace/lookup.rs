@@ -205,7 +205,13 @@ impl Lookups {
         let set = Arc::clone(&dir.set);
         let hashed = dir.hashed(&request.name);
         let (begun, generation) = (Instant::now(), self.members.generation());
-        let replies = look_everywhere(ctx, &set, request, known).await;
+        let mut replies = look_everywhere(ctx, &set, request, known).await;
+        let is_absent = |reply: &_| matches!(reply, Some(Err(Failure { errno: Errno::ENOENT, .. })));
+        if hashed.is_none() && set.len() > 1 && replies.iter().all(|(_, reply)| is_absent(reply)) {
+            // A file may have moved between two answers, and no layout tells where to.
+            cov_mark::hit!(name_without_a_hashed_subvolume_is_sought_twice);
+            replies = Box::pin(look_everywhere(ctx, &set, request, None)).await;
+        }
         let replies = self.adopt(ctx, request, dir, replies).await;
         let mut replies = former_names::without_former_names(ctx, &set, (request.parent, &request.name), replies).await;
         let is_shared = |home| {
@@ -351,7 +357,7 @@ impl Lookups {
                 if held.is_some() && findings.pointer == Pointer::Replace && linked == Some(reply.stat.gfid) {
                     // In place: while a settled directory lacks the link file, other lookups do not find the file.
                     drop(links::point_to(&root, set.get(hashed), reply.stat.gfid, set.get(at)).await);
-                } else if held.is_some() {
+                } else if held.is_some() && !has_moved_to(&root, set, &reply, hashed).await {
                     mend_pointer(&root, set.get(hashed), (parent, name), findings.pointer, &reply.stat, set.get(at))
                         .await;
                 }
@@ -555,6 +561,16 @@ fn failure_of(mut replies: Replies<LookupReply>, errno: Errno) -> mortar_types::
             _ => None,
         })
         .unwrap_or_else(|| errno.into())
+}
+
+/// Whether `source` is what a move to `hashed` has left. A link file there would be a new name of the moved file, which a
+/// client may just have removed.
+async fn has_moved_to(root: &Context, set: &Subvols, source: &LookupReply, hashed: SubvolId) -> bool {
+    let has_moved = former_names::has_come_to(root, set, &source.stat, source.xdata.as_ref()).await == Some(hashed);
+    if has_moved {
+        cov_mark::hit!(source_of_a_finished_move_gets_no_link_file);
+    }
+    has_moved
 }
 
 /// Makes or replaces the link file at `hashed`, so that it leads to the file at `target`. The caller holds the name's lock.

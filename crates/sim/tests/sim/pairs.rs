@@ -504,3 +504,15 @@ fn a_directory_is_not_renamed_on_a_set_whose_copies_have_two_of_that_name() {
 fn a_rename_between_two_names_that_a_blackout_has_left_does_nothing() {
     check([23_003_068, 23_014_648]);
 }
+
+#[test]
+fn a_lookup_gives_no_removed_name_back_to_a_linked_file_that_has_just_moved() {
+    cov_mark::check!(source_of_a_finished_move_gets_no_link_file);
+    check([23_045_952]);
+}
+
+#[test]
+fn a_file_that_moves_between_two_answers_is_found_without_a_layout() {
+    cov_mark::check!(name_without_a_hashed_subvolume_is_sought_twice);
+    check([23_047_564]);
+}
