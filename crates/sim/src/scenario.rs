@@ -242,6 +242,12 @@ impl FaultSet {
         self.power_cut || self.blackout
     }
 
+    /// Whether these are two events that may only make patient calls wait. Those of disks, power and paused mounts can lose
+    /// changes.
+    pub const fn only_delay(self) -> bool {
+        self.pair.is_some() && !(self.disk || self.cuts_power() || self.pause)
+    }
+
     /// Whether a change may fail that its client has answered already: a disk refuses it, or others were served while the client stood
     /// still or before it was back after a blackout.
     pub const fn may_refuse(self) -> bool {

@@ -240,7 +240,7 @@ impl SetsPlay {
             if matches!(self.setup.faults.pair, Some([_, Event::NewDisk])) {
                 // Beside a new brick and one that is behind, calls depend on the mount's own heals.
                 set.set_heal_hook(healer());
-            } else if self.setup.patient {
+            } else if self.setup.patient && self.setup.faults.only_delay() {
                 set.set_heal_hook(Arc::new(HealOnRefusal(healer())));
             }
             sets.push(set);

@@ -126,12 +126,11 @@ impl RuleProcess {
         outcome
     }
 
-    /// Whether two events may only make this call wait. Those of disks, power and paused mounts can lose changes. Only
-    /// managed clients heal a name that an interrupted rename has left in doubt.
+    /// Whether two events may only make this call wait. Only managed clients heal a name that an interrupted rename has
+    /// left in doubt.
     fn must_wait(&self, kind: FopKind) -> bool {
         let Setup { faults, patient, managed, .. } = self.all.setup;
-        let is_harmless = faults.pair.is_some() && !(faults.disk || faults.cuts_power() || faults.pause);
-        patient && is_harmless && (managed || !matches!(kind, FopKind::Lookup | FopKind::Rename))
+        patient && faults.only_delay() && (managed || !matches!(kind, FopKind::Lookup | FopKind::Rename))
     }
 
     pub(super) async fn look_up(&self, parent: Gfid, name: Bytes, but: &[Errno]) -> Result<Gfid, Errno> {
