@@ -3,6 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 
 use mortar_brick::store::{ModeRule, OpenError, Store, StoreOptions};
+use mortar_logic::distribute::linkto;
 use mortar_types::fop::{
     Create, Fsyncdir, Link, Lookup, Mkdir, Mknod, Open, Opendir, Readdir, Readdirp, Readlink, Rename, Rmdir, Setattr,
     Statfs, Unlink, Write, setattr_valid,
@@ -569,6 +570,19 @@ fn heal_links_a_file_that_it_makes_again() {
     let healer = Context::internal(Pid::SELF_HEAL_DAEMON);
     let reply = brick.call_as(&healer, request).expect("it links");
     assert_eq!((reply.stat.gfid, reply.stat.nlink), (gfid, 2));
+}
+
+#[test]
+fn the_name_of_a_restored_link_file_never_goes_to_the_real_file() {
+    let Some(brick) = Brick::new() else { return };
+    let restore = |gfid, name| {
+        let xdata = gfid_req(gfid).map(|xdata| xdata.with(INTERNAL_FOP, Value::str(linkto::ONLY_LINK_FILE)));
+        let request = Mknod { parent: Gfid::ROOT, dev: 0, mode: 0o101_000, umask: 0, name: bytes(name), xdata };
+        brick.call(request).map(|reply| reply.stat.nlink)
+    };
+    let (real, elsewhere) = (brick.create(Gfid::ROOT, "a", b"x").expect("it is new"), Gfid::random());
+    assert_eq!(restore(real, "b"), Err(Errno::EBUSY));
+    assert_eq!((restore(elsewhere, "c"), restore(elsewhere, "d")), (Ok(1), Ok(2)));
 }
 
 /// If the file were created again, clients that have it open would keep the old file.

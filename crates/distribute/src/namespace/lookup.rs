@@ -586,7 +586,7 @@ async fn mend_pointer(
         drop(links::unlink_link(root, hashed, parent, name, true).await);
     }
     if pointer != Pointer::Right
-        && let Err(failure) = links::make_link(root, hashed, (parent, name), stat, target).await
+        && let Err(failure) = links::restore_link(root, hashed, (parent, name), stat, target).await
     {
         tracing::debug!(gfid = %stat.gfid, errno = %failure.errno, "no link file was made");
     }

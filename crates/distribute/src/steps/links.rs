@@ -19,11 +19,37 @@ const FILE_TYPE_REGULAR: u32 = 0o100_000;
 pub(crate) async fn make_link(
     root: &Context,
     at: &Arc<Subvol>,
-    (parent, name): (Gfid, &Bytes),
+    name: (Gfid, &Bytes),
     stat: &Iatt,
     target: &Arc<Subvol>,
 ) -> Outcome<()> {
-    let xdata = new_directory_xdata(stat.gfid).with(keys::XATTR_DHT_LINKTO, linkto::value(&target.name));
+    make_link_with(root, at, name, stat, target, new_directory_xdata(stat.gfid)).await
+}
+
+/// As [`make_link`], for a lookup that has found the link file missing.
+///
+/// # Errors
+/// EBUSY if the file itself has moved to `at` since. It would get the name, which a client may have removed there.
+pub(crate) async fn restore_link(
+    root: &Context,
+    at: &Arc<Subvol>,
+    name: (Gfid, &Bytes),
+    stat: &Iatt,
+    target: &Arc<Subvol>,
+) -> Outcome<()> {
+    let xdata = new_directory_xdata(stat.gfid).with(keys::INTERNAL_FOP, Value::str(linkto::ONLY_LINK_FILE));
+    make_link_with(root, at, name, stat, target, xdata).await
+}
+
+async fn make_link_with(
+    root: &Context,
+    at: &Arc<Subvol>,
+    (parent, name): (Gfid, &Bytes),
+    stat: &Iatt,
+    target: &Arc<Subvol>,
+    xdata: Dict,
+) -> Outcome<()> {
+    let xdata = xdata.with(keys::XATTR_DHT_LINKTO, linkto::value(&target.name));
     let mode = FILE_TYPE_REGULAR | linkto::MODE;
     let mknod = Mknod { parent, dev: 0, mode, umask: 0, name: name.clone(), xdata: Some(xdata) };
     let made = at.fop(root, mknod).await?.stat;

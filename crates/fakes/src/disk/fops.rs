@@ -49,6 +49,10 @@ impl DiskState {
                     self.make_room(gfid);
                 }
                 if let Some(gfid) = self.is_second_name(xdata) {
+                    let living = self.tree.get(gfid)?.iatt();
+                    if xdata.is_some_and(|xdata| linkto::refuses_name(xdata, &living)) {
+                        return Err(Errno::EBUSY);
+                    }
                     return self.link(gfid, r.parent, &r.name, time);
                 }
                 // Refuse a gfid that is in use, even by a file that exists only because it is open.

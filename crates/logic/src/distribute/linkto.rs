@@ -37,6 +37,15 @@ pub const fn phase(stat: &Iatt) -> Phase {
     }
 }
 
+/// The value of [`keys::INTERNAL_FOP`] in a MKNOD whose name must not go to the real file of that gfid. It is no key of
+/// its own, because GlusterFS's bricks try to store every unknown key of a MKNOD, and stop at the first that fails.
+pub const ONLY_LINK_FILE: &str = "only-link-file";
+
+/// Whether a brick refuses a MKNOD with `xdata`, because it has the inode `living` under the same gfid.
+pub fn refuses_name(xdata: &Dict, living: &Iatt) -> bool {
+    xdata.get_str(keys::INTERNAL_FOP) == Some(ONLY_LINK_FILE) && phase(living) == Phase::Resting
+}
+
 /// Removes the marks of a move from the mode, so that callers do not see them.
 pub const fn strip(stat: &mut Iatt) {
     if matches!(phase(stat), Phase::Copying) {

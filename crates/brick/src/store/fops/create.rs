@@ -228,6 +228,14 @@ impl NewFiles<'_> {
             Ok(_) | Err(Errno::ENOENT | Errno::ESTALE) => return Ok(None),
             Err(error) => return Err(error),
         };
+        if let Some(xdata) = creation.caller().xdata
+            && linkto::refuses_name(
+                xdata,
+                &self.tree.attributes().iatt_with(creation.gfid(), None, &node.loc().stat()?),
+            )
+        {
+            return Err(Errno::EBUSY);
+        }
         if let InodePath::Unlinked(path) = &node.place {
             // Restore the handle first, so that the file never has a name without a handle.
             let (root, handle) = (self.tree.root_fd(), HandlePath::new(creation.gfid()));
