@@ -16,7 +16,7 @@ use crate::fops::attempts::Attempts;
 use crate::fops::empty::Empties;
 use crate::namespace::directory::Directories;
 use crate::namespace::heal;
-use crate::namespace::lookup::Lookups;
+use crate::namespace::lookup::{Lookups, is_absence};
 use crate::state::members::Members;
 use crate::state::memory::{Dir, Hint, Location, Memories};
 use crate::state::subvols::{Replies, Subvol, Subvols};
@@ -344,11 +344,12 @@ async fn holder_of(
     }
     let lookup = Lookup { parent: *parent, name: name.clone(), ..nameless(Gfid::NULL) };
     match set.get(hashed).fop(&internal(ctx), lookup).await {
-        Err(failure) if matches!(failure.errno, Errno::EIO | Errno::ENOTCONN) => {
+        Ok(found) => Ok(Some(found.stat)),
+        Err(failure) if is_absence(failure.errno) => Ok(None),
+        Err(failure) => {
             cov_mark::hit!(directory_is_not_renamed_while_its_name_is_in_doubt);
             Err(failure)
         }
-        found => Ok(found.ok().map(|found| found.stat)),
     }
 }
 

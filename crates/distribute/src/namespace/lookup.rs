@@ -152,7 +152,7 @@ impl Lookups {
                     return self.find_everywhere(ctx, request, &now, Some((at, Err(failure)))).await;
                 }
                 // The directory may have been settled only after that answer.
-                if !Arc::ptr_eq(dir, &now) && self.has_arrived(ctx, request, dir).await {
+                if !Arc::ptr_eq(dir, &now) && self.may_have_arrived(ctx, request, dir).await {
                     return Box::pin(self.tidy(ctx, request, &now)).await;
                 }
                 Err(failure)
@@ -164,12 +164,17 @@ impl Lookups {
         }
     }
 
-    /// Whether a name that no subvolume had is at its hashed one now. A rebalance may have moved the file there after that
-    /// one answered, and before its source did.
-    async fn has_arrived(&self, ctx: &Context, request: &Lookup, dir: &Dir) -> bool {
-        let may_move = dir.set.len() > 1 && self.directories.may_be_moving(dir);
-        let Some(at) = dir.hashed(&request.name).filter(|_| may_move) else { return false };
-        dir.set.get(at).fop(ctx, Lookup { xdata: None, ..request.clone() }).await.is_ok()
+    /// Whether a name that no subvolume had may be there now. A rebalance may have moved the file after its target
+    /// answered, and before its source did. The target is the hashed subvolume, or any where the layout has a hole.
+    async fn may_have_arrived(&self, ctx: &Context, request: &Lookup, dir: &Dir) -> bool {
+        let hashed = dir.hashed(&request.name);
+        if dir.set.len() == 1 || hashed.is_some() && !self.directories.may_be_moving(dir) {
+            return false;
+        }
+        let asked = Lookup { xdata: None, ..request.clone() };
+        let replies = dir.set.broadcast(ctx, |id| hashed.is_none_or(|at| at == id), &asked).await;
+        let mut outcomes = replies.iter().filter_map(|(_, reply)| reply.as_ref());
+        outcomes.any(|outcome| !outcome.as_ref().is_err_and(|failure| is_absence(failure.errno)))
     }
 
     /// The file that a link file, or a file being copied, points to; `None` when it is not there.
@@ -205,13 +210,7 @@ impl Lookups {
         let set = Arc::clone(&dir.set);
         let hashed = dir.hashed(&request.name);
         let (begun, generation) = (Instant::now(), self.members.generation());
-        let mut replies = look_everywhere(ctx, &set, request, known).await;
-        let is_absent = |reply: &_| matches!(reply, Some(Err(Failure { errno: Errno::ENOENT, .. })));
-        if hashed.is_none() && set.len() > 1 && replies.iter().all(|(_, reply)| is_absent(reply)) {
-            // A file may have moved between two answers, and no layout tells where to.
-            cov_mark::hit!(name_without_a_hashed_subvolume_is_sought_twice);
-            replies = Box::pin(look_everywhere(ctx, &set, request, None)).await;
-        }
+        let replies = look_everywhere(ctx, &set, request, known).await;
         let replies = self.adopt(ctx, request, dir, replies).await;
         let mut replies = former_names::without_former_names(ctx, &set, (request.parent, &request.name), replies).await;
         let is_shared = |home| {
@@ -251,9 +250,13 @@ impl Lookups {
             NameKind::File { at } if findings.pointer == Pointer::Right && findings.stale.is_empty() => {
                 take(replies, at).map(|reply| self.memories.found_file(reply, set.get(at)))
             }
-            NameKind::Nothing if findings.stale.is_empty() && !self.has_arrived(ctx, request, dir).await => {
+            NameKind::Nothing if findings.stale.is_empty() && !self.may_have_arrived(ctx, request, dir).await => {
                 self.directories.remember_absence(dir, &request.name, begun);
                 Err(Errno::ENOENT.into())
+            }
+            NameKind::Nothing if findings.stale.is_empty() && hashed.is_none() => {
+                cov_mark::hit!(file_arrives_without_a_hashed_subvolume);
+                Box::pin(self.find_everywhere(ctx, request, dir, None)).await
             }
             NameKind::Unknown(errno) => Err(failure_of(replies, errno)),
             // Link files are wrong, or seem wrong because a file is moving; or another client is replacing a file by a
@@ -536,13 +539,16 @@ pub(crate) fn answers(set: &Subvols, replies: &Replies<LookupReply>) -> mortar_t
                 SubvolAnswer::File { gfid: reply.stat.gfid, is_leaving }
             }
         },
-        Some(Err(failure)) => match failure.errno {
-            // An inode without a gfid cannot be used, and a missing parent has no names.
-            Errno::ENOENT | Errno::ESTALE | Errno::ENODATA => SubvolAnswer::Absent,
-            errno => SubvolAnswer::Failed(errno),
-        },
+        Some(Err(failure)) if is_absence(failure.errno) => SubvolAnswer::Absent,
+        Some(Err(failure)) => SubvolAnswer::Failed(failure.errno),
         None => SubvolAnswer::Failed(Errno::ENOTCONN),
     })
+}
+
+/// Whether a failed lookup shows that the subvolume lacks the name. An inode without a gfid cannot be used, and a missing
+/// parent has no names.
+pub(crate) const fn is_absence(errno: Errno) -> bool {
+    matches!(errno, Errno::ENOENT | Errno::ESTALE | Errno::ENODATA)
 }
 
 fn take(mut replies: Replies<LookupReply>, at: SubvolId) -> Outcome<LookupReply> {
@@ -564,7 +570,7 @@ fn failure_of(mut replies: Replies<LookupReply>, errno: Errno) -> mortar_types::
 }
 
 /// Whether `source` is what a move to `hashed` has left. A link file there would be a new name of the moved file, which a
-/// client may just have removed.
+/// client may just have removed. [`links::restore_link`] covers a move that ends later, but only on today's bricks.
 async fn has_moved_to(root: &Context, set: &Subvols, source: &LookupReply, hashed: SubvolId) -> bool {
     let has_moved = former_names::has_come_to(root, set, &source.stat, source.xdata.as_ref()).await == Some(hashed);
     if has_moved {

@@ -513,6 +513,6 @@ fn a_lookup_gives_no_removed_name_back_to_a_linked_file_that_has_just_moved() {
 
 #[test]
 fn a_file_that_moves_between_two_answers_is_found_without_a_layout() {
-    cov_mark::check!(name_without_a_hashed_subvolume_is_sought_twice);
+    cov_mark::check!(file_arrives_without_a_hashed_subvolume);
     check([23_047_564]);
 }
