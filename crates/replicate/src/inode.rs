@@ -65,6 +65,8 @@ pub(crate) struct LastLookup {
     pub(crate) learnt: Instant,
     pub(crate) kind: FileType,
     pub(crate) readable: Readable,
+    /// The size that all good copies had then, or that this client alone has given them since.
+    pub(crate) size: u64,
 }
 
 impl Inode {
@@ -123,6 +125,13 @@ impl Inode {
     /// Makes the next reader ask the bricks again.
     pub(crate) fn forget(&self) {
         *self.known.lock() = None;
+    }
+
+    /// Notes that this client has changed the size. It counts only if no other client has changed it before.
+    pub(crate) fn resized(&self, from: u64, to: u64) {
+        if let Some(known) = self.known.lock().as_mut().filter(|known| known.size == from) {
+            known.size = to;
+        }
     }
 
     /// Ends reads from copies that missed a change of contents, or of names for a directory.

@@ -83,7 +83,8 @@ impl DataChanges {
             if let Some(outcome) = led {
                 stay_if_shared(&outcome, [&inode.data]);
                 hear_copy_behind(&outcome, [&inode]);
-                if outcome.is_ok() {
+                if let Ok(reply) = &outcome {
+                    note_size(&inode, reply);
                     self.unsynced.note(inode.gfid, ChangedAspect::Contents, self.children.everybody(), &sessions).await;
                 }
                 return outcome;
@@ -195,6 +196,7 @@ impl DataChanges {
             }
         }
         let mut reply = answer(replies, verdict.answer)?;
+        note_size(&inode, &reply);
         if !self.children.with_contents(self.children.everybody()).minus(targets.good.and(verdict.done)).is_empty() {
             tell_copy_behind(&request, &mut reply);
         }
@@ -446,20 +448,28 @@ fn appends_to(request: &Request, fd: Option<&OpenFd>) -> Option<u64> {
 /// The attributes after the change that the caller is told of.
 fn stat_after<'a>(replies: &'a Replies, verdict: &Verdict) -> Option<&'a Iatt> {
     let Answer::From(id) = verdict.answer else { return None };
-    match replies[id].as_ref()?.as_ref().ok()? {
-        Reply::WriteReply(reply) => Some(&reply.post),
-        Reply::ChangeReply(reply) => Some(&reply.post),
+    pre_and_post(replies[id].as_ref()?.as_ref().ok()?).map(|(_, post)| post)
+}
+
+/// The attributes before and after a change of contents.
+const fn pre_and_post(reply: &Reply) -> Option<(&Iatt, &Iatt)> {
+    match reply {
+        Reply::WriteReply(reply) => Some((&reply.pre, &reply.post)),
+        Reply::ChangeReply(reply) => Some((&reply.pre, &reply.post)),
         _ => None,
+    }
+}
+
+/// Spares reads of this client's own bytes the check for [gaps](crate::read::gaps).
+fn note_size(inode: &Inode, reply: &Reply) {
+    if let Some((pre, post)) = pre_and_post(reply).filter(|(pre, _)| pre.is_regular()) {
+        inode.resized(pre.size, post.size);
     }
 }
 
 /// The size of each copy just before the change.
 fn sizes_before(replies: &Replies) -> SubvolMap<Option<u64>> {
-    let before = replies.map(|_, reply| match reply {
-        Some(Ok(Reply::WriteReply(reply))) => Some(reply.pre),
-        Some(Ok(Reply::ChangeReply(reply))) => Some(reply.pre),
-        _ => None,
-    });
+    let before = replies.map(|_, reply| pre_and_post(reply.as_ref()?.as_ref().ok()?).map(|(pre, _)| *pre));
     // A brick may leave the attributes empty.
     before.map(|_, stat| stat.filter(Iatt::is_regular).map(|stat| stat.size))
 }

@@ -240,12 +240,9 @@ impl Copies {
         if readable::needs_heal(&reports) || readable::has_short_copy(&reports, self.children.arbiters) {
             self.healer.suspect(gfid, place.parent, place.name);
         }
-        LastLookup {
-            generation,
-            learnt: Instant::now(),
-            kind,
-            readable: readable::interpret(&reports, self.children.arbiters, self.children.quorum),
-        }
+        let readable = readable::interpret(&reports, self.children.arbiters, self.children.quorum);
+        let size = readable.data.iter().filter_map(|id| Some(reports[id].as_ref()?.size)).min().unwrap_or(0);
+        LastLookup { generation, learnt: Instant::now(), kind, readable, size }
     }
 
     /// Narrows `known.readable.latest` if its copies have different link counts. That happens when a later change of

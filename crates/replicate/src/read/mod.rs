@@ -2,10 +2,11 @@
 //!
 //! * [`copies`]: which copies of an inode are good, and when the bricks are asked again;
 //! * [`lookup`], [`list`]: names; [`known_names`], [`hints`], [`pending`]: caches that save requests for names;
-//! * [`told_size`]: copies that are behind while a file grows;
+//! * [`told_size`], [`gaps`]: copies that are behind while a file grows;
 //! * [`split_brain`]: the xattrs with which a user inspects and resolves a split-brain.
 
 pub(crate) mod copies;
+pub(crate) mod gaps;
 pub(crate) mod hints;
 pub(crate) mod known_names;
 pub(crate) mod list;
@@ -92,6 +93,13 @@ impl Reader {
             // All copies cached as good are down. Ask again: another copy may have been healed since.
             Err(failure) if failure.errno == Errno::ENOTCONN => {
                 let again = self.copies.refresh(ctx, &inode, fd).await.map_err(|_| failure)?;
+                let again = self.with_own_changes(ctx, &inode, fd, again).await?;
+                self.read_at(ctx, gfid, fd, &request, &again, told).await?
+            }
+            outcome if gaps::may_show_gap(&request, &outcome, known.size) => {
+                cov_mark::hit!(new_zeros_are_read_again);
+                // Read again even from the same copy: a heal may have filled the gap and taken the accusation back.
+                let again = Box::pin(self.copies.refresh(ctx, &inode, fd)).await?;
                 let again = self.with_own_changes(ctx, &inode, fd, again).await?;
                 self.read_at(ctx, gfid, fd, &request, &again, told).await?
             }

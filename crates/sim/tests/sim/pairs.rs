@@ -516,3 +516,9 @@ fn a_file_that_moves_between_two_answers_is_found_without_a_layout() {
     cov_mark::check!(file_arrives_without_a_hashed_subvolume);
     check([23_047_564]);
 }
+
+#[test]
+fn no_reader_gets_the_zeros_of_a_copy_that_a_heal_has_extended() {
+    cov_mark::check!(new_zeros_are_read_again);
+    check([23_040_565]);
+}

@@ -260,8 +260,8 @@ impl NameChanges {
             let done = || verdict.done;
             let readable =
                 Readable { data, metadata: done(), informed: done(), metadata_sources: done(), latest: done() };
-            let generation = self.children.generation();
-            self.inodes.get(stat.gfid).learn(LastLookup { generation, learnt: Instant::now(), kind, readable });
+            let (generation, learnt) = (self.children.generation(), Instant::now());
+            self.inodes.get(stat.gfid).learn(LastLookup { generation, learnt, kind, readable, size: stat.size });
         }
     }
 }
