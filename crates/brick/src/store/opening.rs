@@ -119,6 +119,7 @@ fn open_parts(root: Arc<OwnedFd>, options: StoreOptions) -> std::result::Result<
     let aside = Aside::open(root.as_fd()).map_err(failed(&options, "mortar/aside"))?;
     let known = IdentityTable::new(hidden_stat.st_dev, file_system.has_exact_change_times);
     let tree = Tree::new(root, file_system, options, InodeTable::new(inodes_max), known);
+    tree.settle_staged_handles().map_err(failed(&tree.settings.get(), "mortar"))?;
     Ok(OpenedBrick { tree, hidden: (hidden_stat.st_dev, hidden_stat.st_ino), index, change_list, intents, aside })
 }
 
@@ -167,13 +168,15 @@ fn make_dir(dir: BorrowedFd<'_>, name: &[u8], mode: u32) -> Result<()> {
 }
 
 /// Removes files that were open when their last name was removed, because no client has them open after a restart, and
-/// handles that were being written (`.glusterfs/mortar`). On a disk that can only be read they stay.
+/// the scratch files in `.glusterfs/mortar`. On a disk that can only be read they stay.
 fn empty_unlinked(root: BorrowedFd<'_>, watchers: &Watchers) -> Result<()> {
     for (folder, has_files) in [(&b".glusterfs/unlink"[..], true), (b".glusterfs/mortar", false)] {
         let dir = at::open_dir(root, folder)?;
         for name in dirents::names(dir.as_fd())?.into_iter().filter(|name| name != intents::NAME) {
-            let removed = match parse_gfid(&name).filter(|_| has_files) {
-                Some(gfid) => watchers.free(gfid, dir.as_fd(), &name),
+            let removed = match parse_gfid(&name) {
+                Some(gfid) if has_files => watchers.free(gfid, dir.as_fd(), &name),
+                // A staged handle.
+                Some(_) => continue,
                 None => at::unlink(dir.as_fd(), &name),
             };
             match removed {

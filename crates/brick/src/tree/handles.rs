@@ -3,13 +3,12 @@
 //! Crash windows and what closes them (a crash is a power cut or a `kill -9` between two system calls):
 //! * new file: it gets all its xattrs while it has no name, then its handle, then its name. After a crash it is absent, or it is a handle without
 //!   a name, which no client can reach: [`Handles::drop_orphan`] removes it when its gfid is asked for.
-//! * new directory: its name comes first. If it lacks its gfid, a lookup that carries `gfid-req` gives it one. If it lacks its handle, the next
-//!   lookup by name makes it ([`Handles::check`]).
+//! * new directory: its name comes first. If it lacks its gfid, a lookup that carries `gfid-req` gives it one.
+//! * new or renamed directory: its handle is [staged](crate::tree::staged_handles) first. After a crash of GlusterFS, the next lookup by name
+//!   repairs it ([`Handles::check`]).
 //! * removed file: the name is removed first, then the handle. Between them it is a handle without a name, as above.
 //!   (GlusterFS removes the handle first, and leaves a name that nothing repairs.)
 //! * removed directory: the handle leads nowhere; it is answered ENOENT and replaced when its gfid is made again.
-//! * renamed directory: the handle names the old place, until the next lookup by name writes it anew. It is replaced by a rename, so there always
-//!   is a handle.
 //! * renamed or linked file: the note of its name (gfid2path) is the old one, or is missing. A healer's lookup by the
 //!   new name corrects it ([`crate::tree::link_names::Notes::settle`]). The healer makes that lookup because the other
 //!   bricks have noted in their indices that this brick died during the change.
@@ -26,7 +25,7 @@ use mortar_types::{EntryName, Errno, Gfid};
 use rustix::fs::Stat;
 
 use crate::tree::Tree;
-use crate::tree::handle_path::{DirHandle, HandlePath, gfid_text, hidden_path, unlinked_path};
+use crate::tree::handle_path::{HandlePath, unlinked_path};
 use crate::tree::inode::Inode;
 use crate::tree::resolve::{Parent, gfid_of, has_link_mode, is_dir};
 use crate::tree::watchers::Change;
@@ -45,6 +44,10 @@ impl DirHandleWrites {
     /// The first write stands for those of the brick's previous process.
     pub(super) const fn new() -> Self {
         Self { written: AtomicU64::new(1), synced: AtomicU64::new(0) }
+    }
+
+    pub(super) fn count_write(&self) {
+        self.written.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Calls `sync_all`, unless all handles are on the disk.
@@ -136,35 +139,6 @@ impl Handles<'_> {
         }
     }
 
-    /// Writes a directory's handle, in the place of an old one if there is one.
-    pub(crate) fn write_of_dir(&self, gfid: Gfid, parent: Gfid, name: &EntryName) -> Result<()> {
-        self.put_symlink(gfid, parent, name)?;
-        self.tree.dir_handles.written.fetch_add(1, Ordering::AcqRel);
-        Ok(())
-    }
-
-    fn put_symlink(&self, gfid: Gfid, parent: Gfid, name: &EntryName) -> Result<()> {
-        let text = DirHandle { parent, name: name.clone() }.to_text();
-        let path = HandlePath::new(gfid);
-        match self.make(&path, |path| at::symlink(&text, self.tree.root.as_fd(), path.as_bytes())) {
-            Err(Errno::EEXIST) => {}
-            result => return result,
-        }
-        if at::readlink(self.tree.root.as_fd(), path.as_bytes()).is_ok_and(|old| old == text) {
-            return Ok(());
-        }
-        // Made aside and renamed over the old one: at no moment is the directory without a handle.
-        let aside = hidden_path("mortar", &gfid_text(gfid));
-        match at::symlink(&text, self.tree.root.as_fd(), &aside) {
-            Err(Errno::EEXIST) => {
-                at::unlink(self.tree.root.as_fd(), &aside)?;
-                at::symlink(&text, self.tree.root.as_fd(), &aside)?;
-            }
-            result => result?,
-        }
-        at::rename(self.tree.root.as_fd(), &aside, self.tree.root.as_fd(), path.as_bytes())
-    }
-
     /// Makes sure that the inode found under this name is found by its gfid, too. Done once per remembered inode. The
     /// caller holds the entry lock of `parent`: a missing handle is made from the name, and must not become a link of
     /// another file.
@@ -192,7 +166,7 @@ impl Handles<'_> {
             Err(error) => return Err(error),
         }
         tracing::info!(gfid = %inode.gfid, %name, "repaired the handle of a directory");
-        self.write_of_dir(inode.gfid, parent.gfid(), name)
+        self.tree.stage_handle(inode, parent.gfid(), name)?.commit()
     }
 
     fn check_file_handle(&self, inode: &Inode, parent: &Parent, name: &EntryName, stat: &Stat) -> Result<()> {

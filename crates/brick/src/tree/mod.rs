@@ -37,6 +37,7 @@ pub(crate) mod permission;
 pub(crate) mod removed_dirs;
 pub(crate) mod resolve;
 pub(crate) mod settings;
+pub(crate) mod staged_handles;
 pub(crate) mod streak;
 pub(crate) mod watchers;
 

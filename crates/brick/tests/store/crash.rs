@@ -2,9 +2,11 @@
 
 use std::os::unix::fs::MetadataExt;
 
+use mortar_testkit::loop_disk::LoopDisk;
 use mortar_types::fop::{Create, Fxattrop, Lookup, XattropOp};
 use mortar_types::{Along, Context, Dict, Errno, Gfid, Pid};
 
+use crate::intents::unused_on;
 use crate::support::{Brick, bytes, gfid_req, xattrs_on_disk};
 
 #[test]
@@ -180,6 +182,42 @@ fn a_handle_being_replaced_at_the_crash_is_cleaned_up() {
     let brick = brick.reopened();
     assert!(aside.symlink_metadata().is_err());
     assert_eq!(brick.stat(gfid).map(|stat| stat.gfid), Ok(gfid));
+}
+
+/// Otherwise a heal that does not know these names makes the directories a second time.
+#[test]
+fn directories_that_were_being_made_or_moved_at_a_crash_are_found_by_their_gfids() {
+    let Some(brick) = Brick::new() else { return };
+    let [outer, inner, unmoved] = ["outer", "inner", "unmoved"].map(|name| brick.mkdir(Gfid::ROOT, name).unwrap());
+    let made = brick.mkdir(inner, "made").expect("it is new");
+    let handle_of_made = brick.handle(made);
+    let brick = brick.reopened_with(|root| {
+        let staged = |gfid: Gfid| root.join(".glusterfs/mortar").join(gfid.to_string());
+        for (gfid, parent, name) in [(outer, Gfid::ROOT, "a"), (inner, outer, "b"), (unmoved, Gfid::ROOT, "c")] {
+            let text = format!("../../{:02x}/{:02x}/{parent}/{name}", parent.0[0], parent.0[1]);
+            std::os::unix::fs::symlink(text, staged(gfid)).expect("it is new");
+        }
+        std::fs::rename(root.join("outer"), root.join("a")).expect("a rename");
+        std::fs::rename(root.join("inner"), root.join("a/b")).expect("a rename");
+        std::fs::rename(&handle_of_made, staged(made)).expect("a rename");
+    });
+    for gfid in [made, inner, outer, unmoved] {
+        assert_eq!(brick.lookup_gfid(gfid).map(|stat| stat.gfid), Ok(gfid));
+    }
+}
+
+#[test]
+fn a_directory_is_not_moved_while_no_inode_is_left_for_its_handle() {
+    let ext4 = |disk: &LoopDisk| disk.mount_ext4().expect("an ext4");
+    let Some((disk, brick)) = unused_on("no_inode_is_left", ("mkfs.ext4", "e2fsprogs"), ext4) else { return };
+    let gfid = brick.mkdir(Gfid::ROOT, "old").expect("it is new");
+    let filler = |number: u32| disk.mount_point().join(number.to_string());
+    (0..u32::MAX).find(|number| std::fs::File::create(filler(*number)).is_err()).expect("the inodes end");
+    let rename = || brick.rename((Gfid::ROOT, "old"), (Gfid::ROOT, "new")).map(drop);
+    assert_eq!(rename(), Err(Errno::ENOSPC));
+    assert_eq!(brick.lookup(Gfid::ROOT, "old").map(|stat| stat.gfid), Ok(gfid));
+    std::fs::remove_file(filler(0)).expect("it was made");
+    assert_eq!(rename(), Ok(()));
 }
 
 #[test]

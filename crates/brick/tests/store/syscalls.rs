@@ -113,7 +113,7 @@ fn fops_take_no_more_system_calls_than_promised() {
         ("read", 2),
         ("release", 1),
         ("unlink", 8),
-        ("mkdir", 12),
+        ("mkdir", 13),
     ] {
         let found = counts.get(&format!("{fop}-counted")).map_or(0, Vec::len);
         assert!(

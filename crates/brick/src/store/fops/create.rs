@@ -297,9 +297,13 @@ impl NewFiles<'_> {
     fn dress_dir(&self, creation: &Creation<'_>, mode: u32) -> Result<Iatt> {
         let (parent, name) = (&creation.parent, &creation.name);
         let fd = Arc::new(at::open_dir(parent.fd.as_fd(), name.as_bytes())?);
-        self.creations.dress(creation, Loc::Fd(fd.as_fd()), mode, true)?;
+        let handle = self.tree.stage_handle(&creation.inode, parent.gfid(), name)?;
+        if let Err(error) = self.creations.dress(creation, Loc::Fd(fd.as_fd()), mode, true) {
+            handle.discard();
+            return Err(error);
+        }
         // A directory of this gfid elsewhere is an older one that heal has not moved: the new one wins.
-        self.tree.handles().write_of_dir(creation.gfid(), parent.gfid(), name)?;
+        handle.commit()?;
         creation.inode.memory().dir = Some(fd.clone());
         self.tree.attributes().iatt(&creation.inode, Loc::Fd(fd.as_fd()))
     }

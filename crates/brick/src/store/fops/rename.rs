@@ -1,6 +1,6 @@
 //! RENAME.
 //!
-//! The kernel's rename comes first and is the fop; handles and notes follow. See [`crate::tree::handles`] for what a crash between
+//! The kernel's rename is the fop; handles and notes follow. See [`crate::tree::handles`] for what a crash between
 //! them leaves, and what repairs it.
 
 use std::os::fd::{AsFd, OwnedFd};
@@ -19,6 +19,7 @@ use crate::tree::handle_path::HandlePath;
 use crate::tree::inode::{Inode, lock_pair};
 use crate::tree::permission::Want;
 use crate::tree::resolve::{Parent, gfid_of, is_dir, link_count};
+use crate::tree::staged_handles::StagedHandle;
 use crate::tree::{permission, resolve};
 
 /// One end of a rename.
@@ -65,7 +66,7 @@ impl Renames<'_> {
         let prenewparent = self.tree.attributes().iatt_from(&new.parent.inode, new.parent.loc(), &new_stat);
 
         let _watched = (self.changes.name(&old.parent, &old.name)?, self.changes.name(&new.parent, &new.name)?);
-        let _moving = is_dir(&stat).then(|| self.intents.moving_directory());
+        let moving = is_dir(&stat).then(|| (self.intents.moving_directory(), inode.serialise()));
         // Lock a replaced file. Between the rename and the removal of its handle it looks like an orphan left by a
         // crash, and its names in other directories may change meanwhile.
         let victim = replaced.as_ref().filter(|replaced| replaced.dir.is_none()).and_then(|file| file.inode.clone());
@@ -77,9 +78,15 @@ impl Renames<'_> {
         let _changing = self.changes.other_name(&inode);
         // Renaming one hard link onto another of the same file does nothing at all.
         let same = replaced.as_ref().is_some_and(|replaced| replaced.stat.st_ino == stat.st_ino);
-        match replaced.as_ref().filter(|_| !same).and_then(|replaced| self.survivor(replaced)) {
-            Some(file) => self.tree.notes().remove_before(file, &new.parent, &new.name, || rename_entry(&old, &new))?,
-            None => rename_entry(&old, &new)?,
+        let stage = || self.tree.stage_handle(&inode, new.parent.gfid(), &new.name);
+        let handle = (is_dir(&stat) && !same).then(stage).transpose()?;
+        let renamed = match replaced.as_ref().filter(|_| !same).and_then(|replaced| self.survivor(replaced)) {
+            Some(file) => self.tree.notes().remove_before(file, &new.parent, &new.name, || rename_entry(&old, &new)),
+            None => rename_entry(&old, &new),
+        };
+        if let Err(error) = renamed {
+            handle.into_iter().for_each(StagedHandle::discard);
+            return Err(error.into());
         }
         removing.has_freed(old.parent.gfid(), &old.name);
         if !same {
@@ -87,10 +94,13 @@ impl Renames<'_> {
                 self.retire_replaced(&new, replaced)?;
                 self.touch_replaced(ctx, replaced);
             }
-            self.follow_rename(&inode, &stat, &old, &new)?;
+            match handle {
+                Some(handle) => handle.commit()?,
+                None => self.move_note(&inode, &old, &new),
+            }
         }
 
-        drop(serial);
+        drop((serial, moving));
         let loc = new.parent.at(&new.name);
         self.tree.attributes().touch_self(ctx, &inode, loc);
         self.tree.attributes().touch_parent(ctx, &old.parent.inode, old.parent.loc());
@@ -148,16 +158,12 @@ impl Renames<'_> {
         }
     }
 
-    /// The moved inode's handle or note follows it.
-    fn follow_rename(&self, inode: &Inode, stat: &Stat, old: &End, new: &End) -> Result<()> {
-        if is_dir(stat) {
-            return self.tree.handles().write_of_dir(inode.gfid, new.parent.gfid(), &new.name);
-        }
+    /// The note of a moved file's name follows it.
+    fn move_note(&self, inode: &Inode, old: &End, new: &End) {
         let loc = new.parent.at(&new.name);
         // The old note first: an inode with many links may have no room for both.
         self.tree.notes().remove(inode, loc, old.parent.gfid(), &old.name);
         self.tree.notes().add(inode, loc, new.parent.gfid(), &new.name);
-        Ok(())
     }
 }
 
