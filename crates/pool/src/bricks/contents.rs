@@ -1,10 +1,12 @@
 //! Reads what a brick's directory holds, whether or not its process runs ([`mortar_logic::pool::contents`]).
 
-use std::fs::Metadata;
+use std::fs::{File, Metadata};
 use std::io;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use mortar_logic::distribute::linkto;
@@ -12,7 +14,7 @@ use mortar_logic::pool::age::Record;
 use mortar_logic::pool::contents::{EarlierUse, Testimony};
 use mortar_sys::brick_state;
 use mortar_types::keys;
-use rustix::fs::lgetxattr;
+use rustix::fs::{OFlags, lgetxattr};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
@@ -114,19 +116,37 @@ pub(crate) fn earlier_use(brick: &Path) -> io::Result<EarlierUse> {
 
 /// Up to `count` files, with paths from the brick's root. Equal bricks give the same ones.
 fn files(brick: &Path, count: usize) -> io::Result<Vec<(PathBuf, Metadata)>> {
-    let (mut found, mut waiting) = (Vec::new(), entries(brick)?);
+    let (mut found, mut waiting) = (Vec::new(), children(brick, Path::new(""))?);
     while found.len() < count
-        && let Some(path) = waiting.pop()
+        && let Some(Child { inside, path, .. }) = &waiting.pop()
     {
-        let inside = path.strip_prefix(brick).map_err(io::Error::other)?;
         let Some(stat) = unless_gone(path.symlink_metadata())?.filter(|_| !is_private(inside)) else { continue };
         if stat.is_dir() {
-            waiting.extend(entries(&path)?);
-        } else if !is_link_file(&path, &stat) {
-            found.push((inside.to_owned(), stat));
+            waiting.extend(children(path, inside)?);
+        } else if !is_link_file(path, &stat) {
+            found.push((inside.clone(), stat));
         }
     }
     Ok(found)
+}
+
+/// An entry that is reached through its open directory, because its path on the brick may be too long for Linux.
+struct Child {
+    /// From the brick's root.
+    inside: PathBuf,
+    path: PathBuf,
+    _dir: Rc<File>,
+}
+
+fn children(dir: &Path, inside: &Path) -> io::Result<Vec<Child>> {
+    let opened = File::options().read(true).custom_flags(OFlags::DIRECTORY.bits().cast_signed()).open(dir);
+    let Some(dir) = unless_gone(opened)?.map(Rc::new) else { return Ok(Vec::new()) };
+    let link = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
+    // Without /proc the directory must not seem empty.
+    link.symlink_metadata()?;
+    let paths = entries(&link)?;
+    let child = |path: PathBuf| Some(Child { inside: inside.join(path.file_name()?), path, _dir: Rc::clone(&dir) });
+    Ok(paths.into_iter().filter_map(child).collect())
 }
 
 fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
@@ -161,4 +181,23 @@ fn has_xattr(path: &Path, name: &str) -> bool {
 
 fn shown(path: &Path) -> String {
     format!("/{}", mortar_logic::terminal_text::visible(&path.to_string_lossy()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_found_at_the_end_of_a_path_that_is_too_long_for_linux() {
+        let brick = tempfile::tempdir().unwrap();
+        let (top, above, long) = (brick.path().join("top"), brick.path().join("above"), "x".repeat(250));
+        std::fs::create_dir(&top).unwrap();
+        std::fs::write(top.join("mail"), "text").unwrap();
+        for _ in 0..20 {
+            std::fs::create_dir(&above).unwrap();
+            std::fs::rename(&top, above.join(&long)).unwrap();
+            std::fs::rename(&above, &top).unwrap();
+        }
+        assert_eq!(any_file(brick.path()).unwrap(), Some(format!("/top/{}mail", format!("{long}/").repeat(20))));
+    }
 }
