@@ -6,6 +6,7 @@ use super::{Declined, Stage};
 use crate::cluster::processes::Role;
 use crate::cluster::servers::Downfall;
 use crate::cluster::{Cluster, insist};
+use crate::setup::FileSystem;
 
 const FILLERS: &str = "/srv/gfs/filler";
 const BACKUP: &str = "/srv/gfs/backup";
@@ -21,10 +22,17 @@ pub(super) fn fill(stage: &Stage) -> Result<()> {
     let (cluster, host) = (stage.cluster, stage.server());
     // The count ends the loop on a file system that reserves nothing for fallocate(2).
     let take = format!("for n in {{1..32}}; do fallocate -l $size {FILLERS}-$size-$n 2>/dev/null || break; done");
-    let filled = cluster.run(host, &format!("for size in 256M 16M 1M 64K 4K; do {take}; done"));
+    // Only ext4 runs out of inodes while it has blocks.
+    let script = if cluster.setup.fs == FileSystem::Ext4 && stage.aim.seed.is_multiple_of(2) {
+        let touch = "seq $(stat -f -c %c .) | xargs sh -c 'touch \"$@\" || exit 255' - 2>/dev/null";
+        format!("mkdir {FILLERS}-inodes && cd {FILLERS}-inodes && ! {touch}")
+    } else {
+        format!("for size in 256M 16M 1M 64K 4K; do {take}; done")
+    };
+    let filled = cluster.run(host, &script);
     stage.hold();
     // The other event may have taken the disk away.
-    let free = format!("mountpoint -q /srv/gfs && ls /srv/gfs >/dev/null && rm -f {FILLERS}-* && sync -f /srv/gfs");
+    let free = format!("mountpoint -q /srv/gfs && ls /srv/gfs >/dev/null && rm -rf {FILLERS}-* && sync -f /srv/gfs");
     insist(cluster.settings.patience(), || cluster.run(host, &free))?;
     filled.map(drop).context(Declined)
 }

@@ -33,7 +33,7 @@ pub(crate) static EVENTS: &[Event] = {
         row("power-cut", Server, &[CutsPower], crashes::power_cut, "A server loses power and all that is not synced"),
         row("blackout", AllServers, &[CutsPower], crashes::blackout, "All servers lose power"),
         row("fail-disk", Server, &[CutsPower], disks::fail, "A server's disk answers EIO until the server is started again"),
-        row("fill-disk", Server, &[HarmsOlderPieces], disks::fill, "Another program takes all room on a server's disk"),
+        row("fill-disk", Server, &[HarmsOlderPieces], disks::fill, "Another program takes all blocks or inodes of a disk"),
         row("cut-server", Server, &[], network::server, "A server is cut off, silently or by a firewall that rejects"),
         row("cut-one-way", Server, &[], network::one_way, "A server can only send, or only receive"),
         row("cut-member", Server, &[], network::member, "A server reaches the clients, but no other server"),
