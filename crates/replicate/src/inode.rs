@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::missed::LastMiss;
+use crate::read::link_count::LinkCount;
 use crate::read::told_size::ToldSize;
 use crate::scheme::KeptLock;
 
@@ -67,6 +68,8 @@ pub(crate) struct LastLookup {
     pub(crate) readable: Readable,
     /// The size that all good copies had then, or that this client alone has given them since.
     pub(crate) size: u64,
+    /// `None` for a directory, and for a file that this client has just made.
+    pub(crate) links: Option<LinkCount>,
 }
 
 impl Inode {

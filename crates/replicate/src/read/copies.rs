@@ -8,11 +8,10 @@ use mortar_logic::replicate::lookup as rules;
 use mortar_logic::replicate::readable::{self, InodeReport};
 use mortar_set::children::Children;
 use mortar_types::fop::{Fstat, Lookup, LookupReply};
-use mortar_types::{
-    ChildSet, Context, Dict, Errno, FileType, Gfid, Iatt, Moment, Outcome, Reply, SubvolId, Value, keys,
-};
+use mortar_types::{ChildSet, Context, Dict, Errno, FileType, Gfid, Iatt, Moment, Outcome, Reply, Value, keys};
 use tokio::time::Instant;
 
+use super::link_count::{self, LinkCount};
 use super::lookup::{LookupReplies, failure_with, identity, report, typed, without_displaced};
 use super::pending::IndexStatus;
 use crate::changelogs::Changelogs;
@@ -242,22 +241,34 @@ impl Copies {
         }
         let readable = readable::interpret(&reports, self.children.arbiters, self.children.quorum);
         let size = readable.data.iter().filter_map(|id| Some(reports[id].as_ref()?.size)).min().unwrap_or(0);
-        LastLookup { generation, learnt: Instant::now(), kind, readable, size }
+        LastLookup { generation, learnt: Instant::now(), kind, readable, size, links: None }
     }
 
-    /// Narrows `known.readable.latest` if its copies have different link counts. That happens when a later change of
-    /// the file hides which copy missed a link or unlink; the counters of the parent directories then decide.
+    /// Finds the right [link count](link_count). The latest copies differ in it when a later change of the file hides
+    /// which of them missed a link or unlink; the counters of the parent directories then narrow `known.readable.latest`.
     pub(crate) async fn settle_names(&self, gfid: Gfid, replies: &LookupReplies, known: &mut LastLookup) {
-        let links = |id: SubvolId| Some(replies[id].as_ref()?.as_ref().ok()?.stat.nlink);
-        let latest: ChildSet = replies.ids().filter(|id| known.readable.latest[*id] && links(*id).is_some()).collect();
-        let count = latest.first().and_then(links);
-        if known.kind == FileType::Directory || latest.iter().all(|id| links(id) == count) {
+        let mut latest = known.readable.latest.filter(|id| link_count::on(replies, id).is_some());
+        if known.kind == FileType::Directory || latest.is_empty() {
             return;
         }
-        let knowing = self.changelogs.that_know_names(gfid, latest).await;
-        if !knowing.is_empty() {
-            known.readable.latest = knowing;
+        if link_count::agreed(replies, latest).is_none() {
+            let mut knowing = self.changelogs.that_know_names(gfid, latest).await;
+            if knowing.len() > 1 && link_count::agreed(replies, knowing).is_none() {
+                // A heal may have ended since the replies, and taken the counters back.
+                let lookup = Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
+                let ctx = Context::internal(Context::default().pid);
+                let now = typed(self.children.broadcast(&ctx, knowing, &lookup.into()).await);
+                if let Some(count) = link_count::agreed(&now, knowing) {
+                    cov_mark::hit!(link_count_is_healed_during_a_lookup);
+                    knowing = knowing.filter(|id| link_count::on(replies, id) == Some(count));
+                }
+            }
+            if !knowing.is_empty() {
+                (known.readable.latest, latest) = (knowing, knowing);
+            }
         }
+        let may_be_healed = link_count::may_be_healed(replies);
+        known.links = link_count::agreed(replies, latest).map(|count| LinkCount { count, may_be_healed });
     }
 
     /// Adds this layer's questions to the xdata of a lookup. It never asks a brick to assign a gfid to an object that

@@ -198,6 +198,7 @@ impl Listings {
             let needs_data = entry.stat.file_type() == Some(FileType::Regular);
             let is_good = known.is_some_and(|known| {
                 known.readable.latest[child]
+                    && !known.links.is_some_and(|links| links.doubts(entry.stat.nlink))
                     && known.readable.metadata[child]
                     && (known.readable.data[child] || !needs_data)
             });

@@ -2,13 +2,14 @@
 //!
 //! * [`copies`]: which copies of an inode are good, and when the bricks are asked again;
 //! * [`lookup`], [`list`]: names; [`known_names`], [`hints`], [`pending`]: caches that save requests for names;
-//! * [`told_size`], [`gaps`]: copies that are behind while a file grows;
+//! * [`told_size`], [`gaps`]: copies that are behind while a file grows; [`link_count`]: those whose names are healed;
 //! * [`split_brain`]: the xattrs with which a user inspects and resolves a split-brain.
 
 pub(crate) mod copies;
 pub(crate) mod gaps;
 pub(crate) mod hints;
 pub(crate) mod known_names;
+pub(crate) mod link_count;
 pub(crate) mod list;
 pub(crate) mod lookup;
 pub(crate) mod pending;
@@ -105,6 +106,12 @@ impl Reader {
             }
             outcome => outcome?,
         };
+        if let Some(shown) = link_count::of(&mut reply)
+            && known.links.is_some_and(|links| links.doubts(*shown))
+            && let Ok(LastLookup { links: Some(links), .. }) = Box::pin(self.copies.refresh(ctx, &inode, fd)).await
+        {
+            *shown = links.count;
+        }
         if let Some(size) = end_of_file(&request, &reply) {
             inode.told_size.tell(size, told);
         }

@@ -129,3 +129,58 @@ async fn the_copy_with_the_write_is_read_if_it_is_accused_only_tentatively() {
         assert_eq!(other.read((file.0, Fd::ANONYMOUS)).await.map_err(|failure| failure.errno), wanted);
     }
 }
+
+/// The first of two replicas, which the client prefers, has missed that `a` became `b`, or that it got this second name.
+async fn missed_name(is_link: bool) -> (Volume, Client, (Gfid, Fd)) {
+    let volume = Volume::new(2);
+    let client = volume.client_with(|options| options.read_subvolume = Some(SubvolId(0)));
+    let file = client.file("a").await;
+    client.layer.quiesce().await;
+    volume.bricks[0].set_up(false);
+    if is_link {
+        client.link(file.0, Gfid::ROOT, "b").await.unwrap();
+    } else {
+        client.rename((Gfid::ROOT, "a"), (Gfid::ROOT, "b")).await.unwrap();
+    }
+    client.layer.quiesce().await;
+    volume.bricks[0].set_up(true);
+    (volume, client, file)
+}
+
+async fn link_as_healer(brick: Arc<dyn Fops>, gfid: Gfid) {
+    let link = Link { gfid, new_parent: Gfid::ROOT, new_name: "b".into(), xdata: None };
+    brick.fop(&Context::default(), link).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_link_count_does_not_show_a_half_healed_rename() {
+    let (volume, client, (gfid, fd)) = missed_name(false).await;
+    let counted = async || client.fop(Fstat { gfid, fd, xdata: None }).await.unwrap().stat.nlink;
+    assert_eq!(counted().await, 1);
+    link_as_healer(volume.bricks[0].connect(), gfid).await;
+    assert_eq!(counted().await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lookup_shows_no_old_link_count_if_a_heal_ends_before_it_has_asked_the_directories() {
+    cov_mark::check!(link_count_is_healed_during_a_lookup);
+    let (volume, client, file) = missed_name(true).await;
+    // A later change gives both copies one time.
+    for brick in &volume.bricks {
+        let stat = Iatt { ctime: Timespec::new(1 << 32, 0), ..Iatt::default() };
+        let touch = Setattr { gfid: file.0, stat, valid: setattr_valid::CTIME, xdata: None };
+        (brick.connect() as Arc<dyn Fops>).fop(&Context::default(), touch).await.unwrap();
+    }
+    let (mut healer, good) = (Some(volume.bricks[0].connect()), Arc::clone(&volume.bricks[1]));
+    volume.bricks[1].set_delay(|| Duration::from_millis(1));
+    volume.bricks[0].set_plan(move |call| {
+        if call.request.kind() != FopKind::Lookup
+            && let Some(healer) = healer.take()
+        {
+            good.plant_xattr(Gfid::ROOT, PENDING[0], vec![0; 12]);
+            tokio::spawn(link_as_healer(healer, file.0));
+        }
+        Fault::None
+    });
+    assert_eq!(client.lookup(Gfid::ROOT, "a").await.unwrap().stat.nlink, 2);
+}

@@ -261,7 +261,14 @@ impl NameChanges {
             let readable =
                 Readable { data, metadata: done(), informed: done(), metadata_sources: done(), latest: done() };
             let (generation, learnt) = (self.children.generation(), Instant::now());
-            self.inodes.get(stat.gfid).learn(LastLookup { generation, learnt, kind, readable, size: stat.size });
+            self.inodes.get(stat.gfid).learn(LastLookup {
+                generation,
+                learnt,
+                kind,
+                readable,
+                size: stat.size,
+                links: None,
+            });
         }
     }
 }
