@@ -14,9 +14,9 @@ use mortar_set::locks::gone;
 use mortar_set::locks::kept::LockKind;
 use mortar_types::{ChildSet, Context, Errno, Failure, FileType, Gfid, Moment, Outcome, Reply, Request, Timespec};
 
-use super::Tries;
 use super::unsynced::Unsynced;
 use super::writers::StoppedWriters;
+use super::{Tries, stale_stat};
 use crate::changelogs::Changelogs;
 use crate::inode::Inode;
 use crate::read::copies::Copies;
@@ -73,7 +73,7 @@ impl AttributeChanges {
             begun;
         assert!(marked || targets == self.children.everybody(), "a change that leaves a copy out has a dirty mark");
         let sessions = self.children.disk_sessions();
-        let replies = self.fds.send(&Context { granted_at, ..ctx.clone() }, &request, targets, fd.as_ref()).await;
+        let mut replies = self.fds.send(&Context { granted_at, ..ctx.clone() }, &request, targets, fd.as_ref()).await;
         drop(writers);
         // The permissions may have changed, so the bricks must check the next open.
         self.fds.drop_spare(inode.gfid);
@@ -122,6 +122,7 @@ impl AttributeChanges {
         if verdict.mark != Mark::StayDirty {
             self.unsynced.note(inode.gfid, ChangedAspect::Attributes, verdict.done, &sessions).await;
         }
+        stale_stat::correct_link_counts(&self.copies, ctx, &mut replies).await;
         answer(replies, verdict.answer)
     }
 

@@ -1,4 +1,4 @@
-//! The mode and the link count in the reply to a change of contents.
+//! The mode and the link count in the reply to a change.
 //!
 //! They tell distribute that the file is moving or has moved. A copy that was away during the move has good contents and
 //! shows neither, so a write that it answered would never reach the file's new place.
@@ -9,8 +9,9 @@ use mortar_set::all_children::Replies;
 use mortar_set::locks::is_gone;
 use mortar_types::{ChildSet, Context, Iatt, Outcome, Reply};
 
-use crate::inode::Inode;
+use crate::inode::{Inode, LastLookup};
 use crate::read::copies::Copies;
+use crate::read::link_count;
 
 /// Gives all replies the mode and link count of a copy that has missed neither. Asks the bricks only if the replies
 /// differ, or if some copies are `lacking` the file.
@@ -31,7 +32,12 @@ pub(super) async fn correct(
     let right = match Box::pin(copies.refresh(ctx, inode, None)).await {
         Ok(known) => {
             let good = known.readable.metadata;
-            good.and(known.readable.latest).iter().chain(good.iter()).find_map(|id| facts(&mut replies[id]))
+            let mut right =
+                good.and(known.readable.latest).iter().chain(good.iter()).find_map(|id| facts(&mut replies[id]));
+            if let (Some((_, shown)), Some(links)) = (&mut right, known.links) {
+                links.correct(shown);
+            }
+            right
         }
         Err(failure) if is_gone(failure.errno) => Some((first.0, 0)),
         Err(failure) => return Err(failure),
@@ -44,6 +50,22 @@ pub(super) async fn correct(
         (stat.mode, stat.nlink) = right;
     }
     Ok(())
+}
+
+/// As [`correct`], for the link count alone, in the replies to a change of names or attributes.
+pub(super) async fn correct_link_counts(copies: &Copies, ctx: &Context, replies: &mut Replies) {
+    let mut stats: Vec<_> =
+        replies.iter_mut().filter_map(|(_, reply)| link_count::shown_in(reply.as_mut()?.as_mut().ok()?)).collect();
+    let Some((gfid, first)) = stats.first().map(|stat| (stat.gfid, stat.nlink)) else { return };
+    stats.retain(|stat| stat.gfid == gfid);
+    if stats.iter().any(|stat| stat.nlink != first)
+        && let Ok(LastLookup { links: Some(links), .. }) =
+            Box::pin(copies.refresh(ctx, &copies.inodes.get(gfid), None)).await
+    {
+        for stat in stats {
+            links.correct(&mut stat.nlink);
+        }
+    }
 }
 
 fn facts(reply: &mut Option<Outcome<Reply>>) -> Option<(u32, u32)> {

@@ -244,31 +244,33 @@ impl Copies {
         LastLookup { generation, learnt: Instant::now(), kind, readable, size, links: None }
     }
 
-    /// Finds the right [link count](link_count). The latest copies differ in it when a later change of the file hides
-    /// which of them missed a link or unlink; the counters of the parent directories then narrow `known.readable.latest`.
+    /// Finds the right [link count](link_count), and prefers the copies that have it. Where the counts differ, the change
+    /// times are only a hint, because any later change moves them too. The counters of the parent directories decide.
     pub(crate) async fn settle_names(&self, gfid: Gfid, replies: &LookupReplies, known: &mut LastLookup) {
-        let mut latest = known.readable.latest.filter(|id| link_count::on(replies, id).is_some());
-        if known.kind == FileType::Directory || latest.is_empty() {
+        if known.kind == FileType::Directory {
             return;
         }
-        if link_count::agreed(replies, latest).is_none() {
-            let mut knowing = self.changelogs.that_know_names(gfid, latest).await;
-            if knowing.len() > 1 && link_count::agreed(replies, knowing).is_none() {
+        let having = replies.select(|_, reply| matches!(reply, Some(Ok(reply)) if reply.stat.gfid == gfid));
+        let (latest, may_be_healed) = (known.readable.latest.and(having), link_count::may_be_healed(replies));
+        let mut count = link_count::agreed(replies, if may_be_healed { having } else { latest });
+        if count.is_none() {
+            let knowing = self.changelogs.that_know_names(gfid, having).await;
+            count = link_count::agreed(replies, knowing);
+            if count.is_none() && knowing.len() > 1 {
                 // A heal may have ended since the replies, and taken the counters back.
+                cov_mark::hit!(link_counts_are_asked_for_again);
                 let lookup = Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
                 let ctx = Context::internal(Context::default().pid);
                 let now = typed(self.children.broadcast(&ctx, knowing, &lookup.into()).await);
-                if let Some(count) = link_count::agreed(&now, knowing) {
-                    cov_mark::hit!(link_count_is_healed_during_a_lookup);
-                    knowing = knowing.filter(|id| link_count::on(replies, id) == Some(count));
-                }
+                count = link_count::agreed(&now, knowing);
             }
-            if !knowing.is_empty() {
-                (known.readable.latest, latest) = (knowing, knowing);
+            let right = latest.filter(|id| count.map_or(knowing[id], |it| link_count::on(replies, id) == Some(it)));
+            if !right.is_empty() {
+                known.readable.latest = right;
             }
         }
-        let may_be_healed = link_count::may_be_healed(replies);
-        known.links = link_count::agreed(replies, latest).map(|count| LinkCount { count, may_be_healed });
+        let count = count.or_else(|| link_count::agreed(replies, latest));
+        known.links = count.map(|count| LinkCount { count, may_be_healed });
     }
 
     /// Adds this layer's questions to the xdata of a lookup. It never asks a brick to assign a gfid to an object that

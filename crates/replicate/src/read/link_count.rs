@@ -3,7 +3,7 @@
 //! A missed link, unlink or rename is marked on the directories, not on the file. The heal then adds and removes the
 //! file's names one by one, so a count that was right at the last lookup may be wrong at the next read.
 
-use mortar_types::{ChildSet, Reply, SubvolId, keys};
+use mortar_types::{ChildSet, Iatt, Reply, SubvolId, keys};
 
 use super::lookup::LookupReplies;
 
@@ -19,6 +19,14 @@ impl LinkCount {
     /// Whether the count that one copy shows later may be the work of a heal.
     pub(super) const fn doubts(self, shown: u32) -> bool {
         self.may_be_healed && shown != self.count
+    }
+
+    /// Corrects the count of one copy. Zero also tells the layers above that a file has moved, so it is neither set nor
+    /// replaced here.
+    pub(crate) const fn correct(self, shown: &mut u32) {
+        if self.count != 0 && *shown != 0 {
+            *shown = self.count;
+        }
     }
 }
 
@@ -37,11 +45,15 @@ pub(super) fn may_be_healed(replies: &LookupReplies) -> bool {
     answers.any(|xdata| xdata.get_i64(keys::LINK_COUNT).is_some_and(|pending| pending > 0))
 }
 
-/// The count in the reply to a read.
-pub(super) const fn of(reply: &mut Reply) -> Option<&mut u32> {
-    match reply {
-        Reply::StatReply(reply) => Some(&mut reply.stat.nlink),
-        Reply::ReadReply(reply) => Some(&mut reply.stat.nlink),
-        _ => None,
-    }
+/// The attributes with which a reply leaves a file.
+pub(crate) fn shown_in(reply: &mut Reply) -> Option<&mut Iatt> {
+    let stat = match reply {
+        Reply::StatReply(reply) => &mut reply.stat,
+        Reply::ReadReply(reply) => &mut reply.stat,
+        Reply::EntryReply(reply) => &mut reply.stat,
+        Reply::RenameReply(reply) => &mut reply.stat,
+        Reply::ChangeReply(reply) => &mut reply.post,
+        _ => return None,
+    };
+    (!stat.is_dir() && !stat.gfid.is_null()).then_some(stat)
 }

@@ -353,6 +353,7 @@ impl Lookups {
         }
         // The layers above cache the contents, so drop them if no copy is good or the copies disagree, however briefly.
         let contents_doubtful = good.is_empty() || suspect;
+        let links = known.links;
         if suspect {
             // Do not cache a disagreement: it may last only until another client's change has reached all copies.
             inode.forget();
@@ -364,6 +365,9 @@ impl Lookups {
             .and_then(|id| replies[id].as_ref()?.as_ref().ok().map(|reply| reply.postparent));
         let crashed = if kind == FileType::Directory { self.crashed(request, replies) } else { Crashed::No };
         let mut reply = replies[from].take().unwrap_or(Err(Errno::EIO.into()))?;
+        if let Some(links) = links {
+            links.correct(&mut reply.stat.nlink);
+        }
         if crashed != Crashed::No {
             reply.xdata = crashed.added_to(reply.xdata);
         }

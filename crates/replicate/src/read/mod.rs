@@ -106,11 +106,11 @@ impl Reader {
             }
             outcome => outcome?,
         };
-        if let Some(shown) = link_count::of(&mut reply)
-            && known.links.is_some_and(|links| links.doubts(*shown))
+        if let Some(shown) = link_count::shown_in(&mut reply)
+            && known.links.is_some_and(|links| links.doubts(shown.nlink))
             && let Ok(LastLookup { links: Some(links), .. }) = Box::pin(self.copies.refresh(ctx, &inode, fd)).await
         {
-            *shown = links.count;
+            links.correct(&mut shown.nlink);
         }
         if let Some(size) = end_of_file(&request, &reply) {
             inode.told_size.tell(size, told);

@@ -163,7 +163,7 @@ async fn the_link_count_does_not_show_a_half_healed_rename() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lookup_shows_no_old_link_count_if_a_heal_ends_before_it_has_asked_the_directories() {
-    cov_mark::check!(link_count_is_healed_during_a_lookup);
+    cov_mark::check!(link_counts_are_asked_for_again);
     let (volume, client, file) = missed_name(true).await;
     // A later change gives both copies one time.
     for brick in &volume.bricks {
@@ -183,4 +183,13 @@ async fn a_lookup_shows_no_old_link_count_if_a_heal_ends_before_it_has_asked_the
         Fault::None
     });
     assert_eq!(client.lookup(Gfid::ROOT, "a").await.unwrap().stat.nlink, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_replies_to_changes_have_the_link_count_of_the_copy_that_has_missed_no_name() {
+    let (_volume, client, file) = missed_name(true).await;
+    assert_eq!(client.chmod(file.0, 0o600).await.unwrap().post.nlink, 2);
+    assert_eq!(client.write(file, 0, "x").await.unwrap().post.nlink, 2);
+    let dir = client.mkdir(Gfid::ROOT, "d").await;
+    assert_eq!(client.link(file.0, dir.unwrap(), "c").await.unwrap().stat.nlink, 3);
 }

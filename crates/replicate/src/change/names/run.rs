@@ -16,6 +16,7 @@ use super::opened::{OpenedByCreate, was_there};
 use super::plan::Plan;
 use super::{LockedNames, NameChanges, makes_inode, stat_of};
 use crate::change::led::{is_repeat, tell_copy_behind};
+use crate::change::stale_stat;
 use crate::data_marks::at_create::CreateLock;
 use crate::inode::LastLookup;
 use crate::read::hints::Hint;
@@ -135,6 +136,7 @@ impl NameChanges {
             cov_mark::hit!(change_that_stale_copies_refuse_waits_for_their_heal);
             return Err(Failure::without_good_copy());
         }
+        stale_stat::correct_link_counts(&self.reader.copies, ctx, &mut replies).await;
         let mut reply = answer(replies, right.unwrap_or(verdict.answer))?;
         if verdict.done != self.children.everybody() {
             tell_copy_behind(&request, &mut reply);
