@@ -227,7 +227,7 @@ fn a_new_name_waits_if_an_outage_interrupts_the_first_layout() {
 #[test]
 fn a_link_file_that_is_being_healed_does_not_pass_for_the_mail() {
     cov_mark::check!(link_file_is_healed_with_its_target);
-    check_like(40_254, 0..4);
+    check_like(40_254, (0..4).chain([40_254]));
 }
 
 #[test]
@@ -418,7 +418,7 @@ fn a_write_follows_a_file_whose_move_one_brick_has_missed() {
 #[test]
 fn a_rename_does_not_build_on_one_that_a_heal_may_take_back() {
     cov_mark::check!(rename_waits_for_the_end_of_an_earlier_one);
-    check_like(16_022_370, [349]);
+    check_like(16_022_370, [349, 16_022_370]);
 }
 
 #[test]

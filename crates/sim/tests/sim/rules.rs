@@ -93,7 +93,7 @@ fn a_link_stays_when_a_copy_has_only_missed_the_file() {
 /// The lead's reply to a link or an append is lost, and a copy is healed before the repeat.
 #[test]
 fn a_repeat_leaves_a_healed_copy_out() {
-    for (rule, seeds) in [(Rule::Dotlock, [11, 17]), (Rule::Grows, [37, 81])] {
+    for (rule, seeds) in [(Rule::Dotlock, [4, 11, 17]), (Rule::Grows, [37, 41, 81])] {
         cov_mark::check!(repeat_meets_a_healed_copy);
         seeds.into_iter().for_each(|seed| check_unlisted(Scenario::Replicate2, rule, seed));
     }
