@@ -107,7 +107,20 @@ impl Patience {
         self.locks.check(ctx, request).await?;
         let trace = match (request, request.made_and_removed()) {
             (Request::Write(write), _) if self.appends(write) => self.trace_append(ctx, write).await?,
-            (Request::Rename(rename), _) => self.trace_rename(ctx, rename).await?,
+            (Request::Rename(rename), _) => match self.trace_rename(ctx, rename).await? {
+                Trace::None => match self.send(ctx, request.clone()).await {
+                    // The first attempt may have left steps that any lookup completes, also one of this attempt.
+                    Err(failure) if failure.errno == Errno::ENOENT => match self.trace_rename(ctx, rename).await? {
+                        made @ Trace::Made(_) => {
+                            cov_mark::hit!(rename_shows_after_its_repeat);
+                            made
+                        }
+                        _ => return Err(failure),
+                    },
+                    outcome => return outcome,
+                },
+                trace => trace,
+            },
             (_, (Some((parent, name)), _)) => {
                 trace_new_name(request, effects::named(&*self.child, parent, name).await?)
             }
@@ -455,6 +468,41 @@ mod tests {
             }
             self.0.fop(ctx, create("lock", Gfid([8; 16]))).await?;
             Err(Failure::without_good_copy())
+        }
+    }
+
+    /// Finds no good copy for a rename. Just before the repeat, the brick completes it, or makes the rename of a `rival`.
+    struct RenamesLate {
+        brick: Arc<dyn Fops>,
+        rival: Option<Arc<dyn Fops>>,
+        first: Mutex<Option<Rename>>,
+    }
+
+    #[async_trait]
+    impl Fops for RenamesLate {
+        async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+            if let Request::Rename(rename) = &request {
+                let first = self.first.lock().replace(rename.clone()).ok_or_else(Failure::without_good_copy)?;
+                self.rival.as_ref().unwrap_or(&self.brick).fop(ctx, Rename { xdata: None, ..first }).await?;
+            }
+            self.brick.call(ctx, request).await
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rename_that_is_completed_during_its_repeat_has_one_winner() {
+        for (has_rival, expected) in [(false, Ok(FILE)), (true, Err(Errno::ENOENT.into()))] {
+            let brick = Brick::new("b");
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let rival = has_rival.then(|| mount(&brick));
+            let locks =
+                HeldLocks::new(Arc::new(RenamesLate { brick: brick.connect(), rival, first: Mutex::default() }));
+            let mount: Arc<dyn Fops> = Patience::new(Arc::clone(&locks) as Arc<dyn Fops>, locks, |_, _| true);
+            let ctx = Context { subject: Some(FILE), ..Context::default() };
+            mount.fop(&ctx, create("a", FILE)).await.unwrap();
+            let rename =
+                Rename { old_parent: ROOT, new_parent: ROOT, old_name: "a".into(), new_name: "b".into(), xdata: None };
+            assert_eq!(mount.fop(&ctx, rename).await.map(|reply| reply.stat.gfid), expected);
         }
     }
 

@@ -522,3 +522,9 @@ fn no_reader_gets_the_zeros_of_a_copy_that_a_heal_has_extended() {
     cov_mark::check!(new_zeros_are_read_again);
     check([23_040_565]);
 }
+
+#[test]
+fn a_rename_that_a_lookup_completes_before_its_repeat_succeeds() {
+    cov_mark::check!(rename_shows_after_its_repeat);
+    check([23_026_616]);
+}
