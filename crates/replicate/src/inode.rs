@@ -10,11 +10,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use mortar_logic::replicate::readable::Readable;
 use mortar_set::locks::gate::{Gate, Name, Range};
 use mortar_set::locks::kept::LockKind;
-use mortar_types::{ChildSet, FileType, Gfid, SubvolId};
+use mortar_types::{ChildSet, FileType, Gfid, Iatt, SubvolId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::missed::LastMiss;
+use crate::read::gaps::SeenContents;
 use crate::read::link_count::LinkCount;
 use crate::read::told_size::ToldSize;
 use crate::scheme::KeptLock;
@@ -66,8 +67,7 @@ pub(crate) struct LastLookup {
     pub(crate) learnt: Instant,
     pub(crate) kind: FileType,
     pub(crate) readable: Readable,
-    /// The size that all good copies had then, or that this client alone has given them since.
-    pub(crate) size: u64,
+    pub(crate) contents: SeenContents,
     /// `None` for a directory, and for a file that this client has just made.
     pub(crate) links: Option<LinkCount>,
 }
@@ -130,10 +130,10 @@ impl Inode {
         *self.known.lock() = None;
     }
 
-    /// Notes that this client has changed the size. It counts only if no other client has changed it before.
-    pub(crate) fn resized(&self, from: u64, to: u64) {
-        if let Some(known) = self.known.lock().as_mut().filter(|known| known.size == from) {
-            known.size = to;
+    /// See [`SeenContents::note_own_change`].
+    pub(crate) fn note_own_change(&self, pre: &Iatt, post: &Iatt) {
+        if let Some(known) = self.known.lock().as_mut() {
+            known.contents.note_own_change(pre, post);
         }
     }
 

@@ -122,7 +122,7 @@ impl AttributeChanges {
         if verdict.mark != Mark::StayDirty {
             self.unsynced.note(inode.gfid, ChangedAspect::Attributes, verdict.done, &sessions).await;
         }
-        stale_stat::correct_link_counts(&self.copies, ctx, &mut replies).await;
+        stale_stat::correct_link_counts(&self.copies, ctx, &mut replies).await?;
         answer(replies, verdict.answer)
     }
 

@@ -84,7 +84,7 @@ impl DataChanges {
                 stay_if_shared(&outcome, [&inode.data]);
                 hear_copy_behind(&outcome, [&inode]);
                 if let Ok(reply) = &outcome {
-                    note_size(&inode, reply);
+                    note_own_change(&inode, reply);
                     self.unsynced.note(inode.gfid, ChangedAspect::Contents, self.children.everybody(), &sessions).await;
                 }
                 return outcome;
@@ -196,7 +196,7 @@ impl DataChanges {
             }
         }
         let mut reply = answer(replies, verdict.answer)?;
-        note_size(&inode, &reply);
+        note_own_change(&inode, &reply);
         if !self.children.with_contents(self.children.everybody()).minus(targets.good.and(verdict.done)).is_empty() {
             tell_copy_behind(&request, &mut reply);
         }
@@ -461,9 +461,9 @@ const fn pre_and_post(reply: &Reply) -> Option<(&Iatt, &Iatt)> {
 }
 
 /// Spares reads of this client's own bytes the check for [gaps](crate::read::gaps).
-fn note_size(inode: &Inode, reply: &Reply) {
+fn note_own_change(inode: &Inode, reply: &Reply) {
     if let Some((pre, post)) = pre_and_post(reply).filter(|(pre, _)| pre.is_regular()) {
-        inode.resized(pre.size, post.size);
+        inode.note_own_change(pre, post);
     }
 }
 

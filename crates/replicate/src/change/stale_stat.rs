@@ -9,7 +9,7 @@ use mortar_set::all_children::Replies;
 use mortar_set::locks::is_gone;
 use mortar_types::{ChildSet, Context, Iatt, Outcome, Reply};
 
-use crate::inode::{Inode, LastLookup};
+use crate::inode::Inode;
 use crate::read::copies::Copies;
 use crate::read::link_count;
 
@@ -53,19 +53,19 @@ pub(super) async fn correct(
 }
 
 /// As [`correct`], for the link count alone, in the replies to a change of names or attributes.
-pub(super) async fn correct_link_counts(copies: &Copies, ctx: &Context, replies: &mut Replies) {
+pub(super) async fn correct_link_counts(copies: &Copies, ctx: &Context, replies: &mut Replies) -> Outcome<()> {
     let mut stats: Vec<_> =
         replies.iter_mut().filter_map(|(_, reply)| link_count::shown_in(reply.as_mut()?.as_mut().ok()?)).collect();
-    let Some((gfid, first)) = stats.first().map(|stat| (stat.gfid, stat.nlink)) else { return };
+    let Some((gfid, first)) = stats.first().map(|stat| (stat.gfid, stat.nlink)) else { return Ok(()) };
     stats.retain(|stat| stat.gfid == gfid);
     if stats.iter().any(|stat| stat.nlink != first)
-        && let Ok(LastLookup { links: Some(links), .. }) =
-            Box::pin(copies.refresh(ctx, &copies.inodes.get(gfid), None)).await
+        && let Some(links) = copies.link_count(ctx, &copies.inodes.get(gfid), None).await?
     {
         for stat in stats {
             links.correct(&mut stat.nlink);
         }
     }
+    Ok(())
 }
 
 fn facts(reply: &mut Option<Outcome<Reply>>) -> Option<(u32, u32)> {

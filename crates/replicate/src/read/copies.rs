@@ -11,6 +11,7 @@ use mortar_types::fop::{Fstat, Lookup, LookupReply};
 use mortar_types::{ChildSet, Context, Dict, Errno, FileType, Gfid, Iatt, Moment, Outcome, Reply, Value, keys};
 use tokio::time::Instant;
 
+use super::gaps::SeenContents;
 use super::link_count::{self, LinkCount};
 use super::lookup::{LookupReplies, failure_with, identity, report, typed, without_displaced};
 use super::pending::IndexStatus;
@@ -105,6 +106,20 @@ impl Copies {
         fd: Option<&Arc<OpenFd>>,
     ) -> Outcome<LastLookup> {
         self.ask_all(ctx, inode, fd, false).await
+    }
+
+    /// Asks all bricks for a file's right link count. Fails only if asking again may help, so that no doubted count is shown
+    /// for want of a brick.
+    pub(crate) async fn link_count(
+        &self,
+        ctx: &Context,
+        inode: &Arc<Inode>,
+        fd: Option<&Arc<OpenFd>>,
+    ) -> Outcome<Option<LinkCount>> {
+        match Box::pin(self.refresh(ctx, inode, fd)).await {
+            Err(failure) if failure.lacks_a_brick() => Err(failure),
+            known => Ok(known.ok().and_then(|known| known.links)),
+        }
     }
 
     /// As [`Self::refresh`], for a caller that finds out itself whether the file was removed.
@@ -240,8 +255,9 @@ impl Copies {
             self.healer.suspect(gfid, place.parent, place.name);
         }
         let readable = readable::interpret(&reports, self.children.arbiters, self.children.quorum);
-        let size = readable.data.iter().filter_map(|id| Some(reports[id].as_ref()?.size)).min().unwrap_or(0);
-        LastLookup { generation, learnt: Instant::now(), kind, readable, size, links: None }
+        let good = readable.data.iter().filter_map(|id| Some(&replies[id].as_ref()?.as_ref().ok()?.stat));
+        let contents = SeenContents::of(good);
+        LastLookup { generation, learnt: Instant::now(), kind, readable, contents, links: None }
     }
 
     /// Finds the right [link count](link_count), and prefers the copies that have it. Where the counts differ, the change

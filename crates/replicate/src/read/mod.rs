@@ -97,7 +97,7 @@ impl Reader {
                 let again = self.with_own_changes(ctx, &inode, fd, again).await?;
                 self.read_at(ctx, gfid, fd, &request, &again, told).await?
             }
-            outcome if gaps::may_show_gap(&request, &outcome, known.size) => {
+            outcome if known.contents.may_show_gap(&request, &outcome, inode.data.is_held()) => {
                 cov_mark::hit!(new_zeros_are_read_again);
                 // Read again even from the same copy: a heal may have filled the gap and taken the accusation back.
                 let again = Box::pin(self.copies.refresh(ctx, &inode, fd)).await?;
@@ -108,7 +108,7 @@ impl Reader {
         };
         if let Some(shown) = link_count::shown_in(&mut reply)
             && known.links.is_some_and(|links| links.doubts(shown.nlink))
-            && let Ok(LastLookup { links: Some(links), .. }) = Box::pin(self.copies.refresh(ctx, &inode, fd)).await
+            && let Some(links) = self.copies.link_count(ctx, &inode, fd).await?
         {
             links.correct(&mut shown.nlink);
         }

@@ -162,6 +162,22 @@ async fn the_link_count_does_not_show_a_half_healed_rename() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_doubted_link_count_is_not_shown_while_no_brick_answers_lookups() {
+    let (volume, client, (gfid, fd)) = missed_name(false).await;
+    let counted = async || client.fop(Fstat { gfid, fd, xdata: None }).await.map(|reply| reply.stat.nlink);
+    assert_eq!(counted().await, Ok(1));
+    link_as_healer(volume.bricks[0].connect(), gfid).await;
+    for brick in &volume.bricks {
+        brick.set_plan(
+            |call| {
+                if call.request.kind() == FopKind::Lookup { Fault::Fail(Errno::ENOTCONN) } else { Fault::None }
+            },
+        );
+    }
+    assert_eq!(counted().await, Err(Errno::ENOTCONN.into()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lookup_shows_no_old_link_count_if_a_heal_ends_before_it_has_asked_the_directories() {
     cov_mark::check!(link_counts_are_asked_for_again);
     let (volume, client, file) = missed_name(true).await;

@@ -327,9 +327,10 @@ async fn a_reader_hears_within_a_second_that_its_copy_missed_another_clients_wri
 
 #[tokio::test(start_paused = true)]
 async fn a_reader_gets_no_zeros_for_bytes_that_its_copy_has_missed() {
-    for (kept, expected) in [("first line, ", "first line, two three"), ("", "two three")] {
+    // The file grows, or is emptied and ends up shorter, as long as before, or longer.
+    for (kept, last) in [("first line, ", "three"), ("", "three"), ("", "and more"), ("", "and much more")] {
         let volume = Volume::new(2);
-        let (reader, writer) = (volume.client(), volume.client());
+        let (reader, mut writer) = (volume.client(), volume.client());
         let file = writer.file("a").await;
         let open = (file.0, reader.open(file.0, 0).await.unwrap());
         writer.write(file, 0, "first line, ").await.unwrap();
@@ -338,26 +339,32 @@ async fn a_reader_gets_no_zeros_for_bytes_that_its_copy_has_missed() {
         reader.read(open).await.unwrap();
         let read_from = volume.kinds().iter().position(|kinds| kinds.contains(&"READ")).unwrap();
         let end = kept.len() as u64;
+        writer.ctx.time = Some(mortar_types::Timespec::new(2_000_000_000, 0));
         writer.truncate(file.0, end).await.unwrap();
         volume.bricks[read_from].set_plan(|call| {
             if call.request.kind() == FopKind::Write { Fault::Fail(Errno::ENOSPC) } else { Fault::None }
         });
         writer.write(file, end, "two ").await.unwrap();
         volume.bricks[read_from].clear_plan();
-        writer.write(file, end + 4, "three").await.unwrap();
-        assert_eq!(reader.read(open).await.unwrap(), expected);
+        writer.write(file, end + 4, last).await.unwrap();
+        assert_eq!(reader.read(open).await.unwrap(), format!("{kept}two {last}"));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn zeros_that_a_client_has_appended_itself_take_one_read() {
+async fn zeros_that_no_other_client_has_written_lately_take_one_read() {
     let volume = Volume::new(2);
     let client = volume.client();
     let file = client.file("a").await;
     client.write(file, 0, "\0\0").await.unwrap();
-    volume.clear_logs();
-    assert_eq!(client.read(file).await.unwrap(), "\0\0");
-    assert_eq!(volume.kinds().concat(), ["READ"]);
+    let other = volume.client();
+    let open = (file.0, other.open(file.0, 0).await.unwrap());
+    other.read(open).await.unwrap();
+    for (reader, file) in [(client, file), (other, open)] {
+        volume.clear_logs();
+        assert_eq!(reader.read(file).await.unwrap(), "\0\0");
+        assert_eq!(volume.kinds().concat(), ["READ"]);
+    }
 }
 
 /// Of three copies only the second one has the name. The first one was away when the name was made, and the third one

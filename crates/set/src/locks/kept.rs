@@ -157,6 +157,10 @@ impl<S: Scheme> KeptLock<S> {
         self.state.lock().contention.is_on()
     }
 
+    pub fn is_held(&self) -> bool {
+        matches!(self.state.lock().phase, Phase::Held(_))
+    }
+
     pub fn is_free(&self) -> bool {
         matches!(self.state.lock().phase, Phase::Free)
     }

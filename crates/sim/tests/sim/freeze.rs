@@ -37,7 +37,7 @@ fn a_lead_that_has_lost_its_locks_clears_no_marks_of_others() {
 #[test]
 fn a_lead_that_has_lost_its_locks_does_not_leave_the_arbiter_as_the_only_good_copy() {
     cov_mark::check!(accusation_outlives_its_lock);
-    check(Setup { scenario: Scenario::Arbiter, ..ONE_FILE }, "freeze,partition,late-delivery", [32, 70, 123]);
+    check(Setup { scenario: Scenario::Arbiter, ..ONE_FILE }, "freeze,partition,late-delivery", [32, 70, 123, 181, 341]);
 }
 
 #[test]

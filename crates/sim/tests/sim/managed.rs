@@ -78,7 +78,7 @@ fn no_line_is_appended_by_the_size_of_a_stale_copy() {
 #[test]
 fn a_copy_that_is_healed_while_the_file_is_open_gets_its_size() {
     cov_mark::check!(healed_copy_misses_attributes);
-    check(SHARDED_LOG, [17, 168]);
+    check(SHARDED_LOG, [17, 87, 141, 168]);
 }
 
 #[test]

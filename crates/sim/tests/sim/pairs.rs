@@ -480,6 +480,7 @@ fn rmdir_judges_the_directory_that_a_heal_has_put_under_its_name() {
 fn a_sharded_append_waits_for_the_heal_of_attributes_from_the_arbiter() {
     cov_mark::check!(change_waits_while_only_the_arbiter_has_the_attributes);
     check([18_030_545]);
+    check_like(18_030_545, [117, 278]);
 }
 
 #[test]

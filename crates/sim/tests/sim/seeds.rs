@@ -219,7 +219,7 @@ fn a_dropped_pre_op_loses_an_acknowledged_write() {
 
 #[test]
 fn an_early_acknowledgement_is_seen_by_a_reader() {
-    check_plant(Plant::EarlyAcknowledgement, 30, 40, "none", "history: Block");
+    check_plant(Plant::EarlyAcknowledgement, 1, 40, "none", "history: Block");
 }
 
 #[test]

@@ -19,6 +19,7 @@ use crate::change::led::{is_repeat, tell_copy_behind};
 use crate::change::stale_stat;
 use crate::data_marks::at_create::CreateLock;
 use crate::inode::LastLookup;
+use crate::read::gaps::SeenContents;
 use crate::read::hints::Hint;
 
 /// A change that the bricks have made.
@@ -136,7 +137,7 @@ impl NameChanges {
             cov_mark::hit!(change_that_stale_copies_refuse_waits_for_their_heal);
             return Err(Failure::without_good_copy());
         }
-        stale_stat::correct_link_counts(&self.reader.copies, ctx, &mut replies).await;
+        stale_stat::correct_link_counts(&self.reader.copies, ctx, &mut replies).await?;
         let mut reply = answer(replies, right.unwrap_or(verdict.answer))?;
         if verdict.done != self.children.everybody() {
             tell_copy_behind(&request, &mut reply);
@@ -268,7 +269,7 @@ impl NameChanges {
                 learnt,
                 kind,
                 readable,
-                size: stat.size,
+                contents: SeenContents::of([&stat]),
                 links: None,
             });
         }
