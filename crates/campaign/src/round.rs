@@ -64,6 +64,7 @@ pub(crate) fn play<'a>(cluster: &'a Cluster, plan: &Plan, resting: &mut Option<C
     clock::sleep(CALM);
     outcome.check("work", crew.stop());
     outcome.check("heal", cluster.await_whole(settings.patience()));
+    outcome.check("client", cluster.check_glusterfs_client());
     if outcome.faults.is_empty() && plan.blows.iter().any(|blow| blow.event.harm == Harm::Mount) {
         // The audit's lookups would heal what the bricks have failed to mark for a dead mount.
         compare_bricks(cluster, plan, &mut outcome);

@@ -1,5 +1,6 @@
 //! A pool with one volume and its clients, on the hosts of a lab.
 
+mod glusterfs_client;
 pub(crate) mod processes;
 mod records;
 pub(crate) mod servers;
