@@ -121,8 +121,13 @@ impl Inode {
 
     /// Like [`Self::forget`], and lookups that are under way are not cached either.
     pub(crate) fn recall(&self) {
-        *self.recalled.lock() = Some(Instant::now());
+        self.overtake_lookups();
         self.forget();
+    }
+
+    /// Keeps the lookups that are under way from being cached.
+    pub(crate) fn overtake_lookups(&self) {
+        *self.recalled.lock() = Some(Instant::now());
     }
 
     /// Makes the next reader ask the bricks again.

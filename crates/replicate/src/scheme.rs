@@ -56,9 +56,9 @@ impl Scheme for DataMarks {
         work.burst.lock().gone()
     }
 
-    async fn lock_and_begin(&self, call: &LockCall, targets: ChildSet) -> Option<(Locked, Work)> {
+    async fn lock_and_begin(&self, inode: &Inode, call: &LockCall, targets: ChildSet) -> Option<(Locked, Work)> {
         let (locked, informed) = self.lock_and_mark(call, targets).await?;
-        let burst = Burst::raised(locked.granted, informed);
+        let burst = self.begin_burst(inode, locked.granted, informed);
         Some((locked, burst.into()))
     }
 

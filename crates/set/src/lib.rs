@@ -40,6 +40,7 @@ pub trait Scheme: Sized + Send + Sync + 'static {
     /// a brick takes no compounds or another client has the lock.
     fn lock_and_begin(
         &self,
+        inode: &Self::Inode,
         call: &LockCall<Self>,
         targets: ChildSet,
     ) -> impl Future<Output = Option<(Locked, Self::Work)>> + Send;

@@ -36,9 +36,20 @@ impl DataMarks {
         let targets = grant.valid(&self.children);
         let raise = Changelog::in_slot(Slot::Data, 1);
         let raised = self.add(inode, grant, targets, ChildSet::NONE, raise).await;
-        let burst = Burst::raised(raised.done, raised.informed(Slot::Data));
+        let burst = self.begin_burst(inode, raised.done, raised.informed(Slot::Data));
         *grant.work.burst.lock() = burst.with_refusals(raised.errno, raised.gone);
         raised.or_errno()
+    }
+
+    /// The marks under a new lock. They show which copies have missed other clients' changes since the last lookup, so
+    /// that reads under the lock need not look for [gaps](crate::read::gaps).
+    pub(crate) fn begin_burst(&self, inode: &Inode, dirty: ChildSet, informed: ChildSet) -> Burst {
+        let stale = self.children.up().minus(informed);
+        if !stale.is_empty() {
+            inode.overtake_lookups();
+            inode.distrust_data(stale);
+        }
+        Burst::raised(dirty, informed)
     }
 
     /// Adds to the counters of a file on the copies in `targets`.

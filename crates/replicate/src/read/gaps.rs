@@ -3,7 +3,8 @@
 //! A client believes for a while that a copy is good. If the copy misses another client's write meanwhile, the next
 //! write or the heal extends it, and it has zeros in place of those bytes. Both come after the accusation, so a new
 //! lookup shows it. The file may have been emptied first, so the gap can be anywhere. Zeros are therefore believed only
-//! while no other client has changed the file since the last lookup.
+//! while no other client has changed the file since the last lookup, or since this client took the file's lock, which
+//! shows the accusations too.
 
 use std::ops::RangeInclusive;
 
@@ -42,8 +43,8 @@ impl SeenContents {
         self.mtimes = mtime.min(*self.mtimes.start())..=mtime.max(*self.mtimes.end());
     }
 
-    /// Whether an answer tells of zeros that may be a gap. `is_writer`: this client has the file's lock, so a later time
-    /// is that of an own write which is under way.
+    /// Whether an answer tells of zeros that may be a gap. `is_writer`: this client has had the file's lock
+    /// throughout the read, so a later time is that of an own write which is under way.
     pub(crate) fn may_show_gap(&self, request: &Request, outcome: &Outcome<Reply>, is_writer: bool) -> bool {
         match (request, outcome) {
             (Request::Read(read), Ok(Reply::ReadReply(reply))) => self.has_new_zeros(read, reply, is_writer),

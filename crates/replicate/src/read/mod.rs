@@ -87,6 +87,8 @@ impl Reader {
         request: Request,
     ) -> Outcome<Reply> {
         let inode = self.copies.inodes.get(gfid);
+        let locked_since = inode.data.held_since();
+        let is_writer = || locked_since.is_some() && locked_since == inode.data.held_since();
         let known = self.copies.known(ctx, &inode, fd).await?;
         let known = self.with_own_changes(ctx, &inode, fd, known).await?;
         let told = inode.told_size.get();
@@ -97,7 +99,7 @@ impl Reader {
                 let again = self.with_own_changes(ctx, &inode, fd, again).await?;
                 self.read_at(ctx, gfid, fd, &request, &again, told).await?
             }
-            outcome if known.contents.may_show_gap(&request, &outcome, inode.data.is_held()) => {
+            outcome if known.contents.may_show_gap(&request, &outcome, is_writer()) => {
                 cov_mark::hit!(new_zeros_are_read_again);
                 // Read again even from the same copy: a heal may have filled the gap and taken the accusation back.
                 let again = Box::pin(self.copies.refresh(ctx, &inode, fd)).await?;

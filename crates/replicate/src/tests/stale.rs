@@ -328,11 +328,12 @@ async fn a_reader_hears_within_a_second_that_its_copy_missed_another_clients_wri
 #[tokio::test(start_paused = true)]
 async fn a_reader_gets_no_zeros_for_bytes_that_its_copy_has_missed() {
     // The file grows, or is emptied and ends up shorter, as long as before, or longer.
-    for (kept, last) in [("first line, ", "three"), ("", "three"), ("", "and more"), ("", "and much more")] {
+    let cases = [("first line, ", "three"), ("", "three"), ("", "and more"), ("", "and much more")];
+    for ((kept, last), reader_writes) in cases.into_iter().flat_map(|case| [(case, false), (case, true)]) {
         let volume = Volume::new(2);
-        let (reader, mut writer) = (volume.client(), volume.client());
+        let (mut reader, mut writer) = (volume.client(), volume.client());
         let file = writer.file("a").await;
-        let open = (file.0, reader.open(file.0, 0).await.unwrap());
+        let open = (file.0, reader.open(file.0, 2).await.unwrap());
         writer.write(file, 0, "first line, ").await.unwrap();
         writer.layer.quiesce().await;
         volume.clear_logs();
@@ -347,6 +348,11 @@ async fn a_reader_gets_no_zeros_for_bytes_that_its_copy_has_missed() {
         writer.write(file, end, "two ").await.unwrap();
         volume.bricks[read_from].clear_plan();
         writer.write(file, end + 4, last).await.unwrap();
+        if reader_writes {
+            writer.layer.quiesce().await;
+            reader.ctx.time = Some(mortar_types::Timespec::new(2_000_000_001, 0));
+            reader.write(open, end + 4, last).await.unwrap();
+        }
         assert_eq!(reader.read(open).await.unwrap(), format!("{kept}two {last}"));
     }
 }

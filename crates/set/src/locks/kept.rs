@@ -157,8 +157,12 @@ impl<S: Scheme> KeptLock<S> {
         self.state.lock().contention.is_on()
     }
 
-    pub fn is_held(&self) -> bool {
-        matches!(self.state.lock().phase, Phase::Held(_))
+    /// When the lock was taken, while it is held.
+    pub fn held_since(&self) -> Option<Instant> {
+        match &self.state.lock().phase {
+            Phase::Held(grant) => Some(grant.taken_at),
+            _ => None,
+        }
     }
 
     pub fn is_free(&self) -> bool {

@@ -58,7 +58,7 @@ impl<S: Scheme> KeptLocks<S> {
         let targets = self.children.up();
         let asked = self.children.epochs(targets);
         if kind == LockKind::Data
-            && let Some((locked, work)) = self.scheme.lock_and_begin(&call, targets).await
+            && let Some((locked, work)) = self.scheme.lock_and_begin(inode, &call, targets).await
         {
             let refused = Refused::of(&locked);
             let granted = locked.or_errno()?;
