@@ -292,7 +292,8 @@ pub struct StartRebalance {
 operation!(StartRebalance, "rebalance/start" -> Started);
 
 /// Takes over a rebalance that GlusterFS was running on an adopted host, unless the volume has a job. It goes on when
-/// all hosts with bricks of the volume are adopted.
+/// all hosts with bricks of the volume are adopted. Each host hands over its own part, because the first host's may be
+/// complete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdoptRebalance {
     pub volume: String,

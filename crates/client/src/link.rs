@@ -252,7 +252,8 @@ impl Link {
     }
 
     /// Tells the brick that everything in the recall is invalidated. Without this answer, the brick goes on after a
-    /// second.
+    /// second. It takes no slot among the calls in flight, because those may be waiting for the client that caused the
+    /// recall.
     pub(super) fn answer_recall(&self, id: u64) {
         let ctx = Context::default();
         let xdata = Dict::new().with(keys::RECALLED, Value::Uint(id)).with(keys::NO_REPLY, Value::Int(1));

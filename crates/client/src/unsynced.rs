@@ -1,5 +1,6 @@
 //! Changes that a brick without replicas has answered and may not have on its disk. If its host loses power, the next sync
-//! of these inodes fails, as `replicate` makes it for a replica set.
+//! of these inodes fails, as `replicate` makes it for a replica set. Such a loss is remembered until it has been
+//! reported.
 
 use std::collections::HashMap;
 use std::time::Instant;

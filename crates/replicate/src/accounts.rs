@@ -9,7 +9,8 @@ use mortar_types::fop::Ipc;
 use mortar_types::{ChildSet, Context, Dict, DiskSession, Request, SubvolId, SubvolMap, keys};
 use tokio::time::{Instant, sleep};
 
-/// How long a new client waits for the other bricks, which know whether one has just lost its power.
+/// How long a new client waits for the other bricks, which know whether one has just lost its power. Asking them costs
+/// a new mount two round trips.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 const CONNECT_POLL: Duration = Duration::from_millis(1);
 const ASK_EVERY: Duration = Duration::from_millis(100);

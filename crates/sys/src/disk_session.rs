@@ -1,4 +1,5 @@
-//! Detects whether a file system may have lost unsynced changes through a reboot or a remount.
+//! Detects whether a file system may have lost unsynced changes through a reboot or a remount. A restart of the brick's
+//! process alone loses nothing, so it keeps the session and the brick is not accused.
 
 use std::ffi::OsString;
 use std::os::fd::AsRawFd as _;

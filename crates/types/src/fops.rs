@@ -230,7 +230,8 @@ pub trait UpcallSink: Send + Sync {
     fn disconnect(&self) {}
 }
 
-/// A layer: takes any fop, answers it, and may call fops of its subvolumes on the way.
+/// A layer: takes any fop, answers it, and may call fops of its subvolumes on the way. It gives out its own fds, and
+/// maps them to those of its subvolumes.
 ///
 /// Dropping the returned future stops waiting; what was sent is not taken back. A layer that must finish what it began
 /// (post-op, unlock) runs it in a task of its own.

@@ -1,5 +1,8 @@
 //! Dict keys and xattr names with a meaning of their own. Sources: `libglusterfs/src/glusterfs/glusterfs.h` and the
 //! translators named in `docs/compat.md`.
+//!
+//! What passes only between the layers of a process is no key, but a typed field of the request, its `Context` or its
+//! `Remarks`.
 
 /// The gfid a new object must get; in LOOKUP, the gfid for an object that has none.
 pub const GFID_REQ: &str = "gfid-req";

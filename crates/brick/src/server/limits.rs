@@ -101,7 +101,8 @@ impl Limits {
         }
     }
 
-    /// Refuses a request that names an inode outside the folder, as if the brick did not have it.
+    /// Refuses a request that names an inode outside the folder, as if the brick did not have it. Every request is
+    /// checked, because another client may move a directory out of the folder at any moment.
     fn check_inodes(&self, store: &Store, request: &mut Request) -> Result<(), Errno> {
         if is_unlock(request) {
             // The inode may have left the folder since it was locked.

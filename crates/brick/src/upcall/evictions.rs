@@ -5,6 +5,9 @@
 //! changes are refused ([`Belief::EVICTED`]) until they carry the number of the eviction. The client then resends the
 //! changes that it had answered early, marked as such. The brick performs each unless another client has changed the
 //! same part since ([`Belief::OVERTAKEN`]).
+//!
+//! Each replica judges a late change for itself. One that performs it has not had the newer change yet, and the heal
+//! brings that order to all.
 
 use std::collections::HashMap;
 use std::sync::Arc;

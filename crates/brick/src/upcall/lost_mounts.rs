@@ -1,6 +1,8 @@
 //! The latest changes of a mount that cannot answer for them itself (ADR 10). If it has gone without handing them over,
 //! the brick marks them, so that a heal compares their copies. If it misses another brick's power cut, a healer asks for
-//! them. [`mortar_logic::replicate::recent_changes`] decides which these are. A mover counts as a mount here.
+//! them. [`mortar_logic::replicate::recent_changes`] decides which these are. A mover counts as a mount here. It does
+//! not sync the removal of a move's source, so a power cut could otherwise bring back a file that was since removed at
+//! the target.
 
 use std::sync::Weak;
 use std::time::Duration;

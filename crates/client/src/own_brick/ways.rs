@@ -93,7 +93,7 @@ impl<F: Clone> Ways<F> {
     }
 
     /// Ends the ways that expired at least `OPEN_FOR` ago, and returns their files. The delay lets a reply in flight
-    /// still open its way.
+    /// still open its way. An idle file is thus closed after a second, so that it frees its space if it is removed.
     pub(super) fn end_unused(&mut self, now: Instant) -> Vec<F> {
         self.by_inode.extract_if(|_, way| way.until + OPEN_FOR <= now).filter_map(|(_, way)| way.file).collect()
     }

@@ -229,6 +229,7 @@ impl Worker {
     }
 
     /// Whether no copy accuses another one. Files that clients are working on are dirty for a moment, and accuse none.
+    /// So files that are being written do not delay the lifting of a fence.
     async fn is_healed(&self) -> bool {
         self.set.are_all_up() && matches!(any_left(&*self.set, self.set.all(), &[Index::Xattrop]).await, Ok(false))
     }

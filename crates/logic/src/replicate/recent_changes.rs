@@ -130,7 +130,8 @@ impl RecentChanges {
         self.select(mount, |_, _| true)
     }
 
-    /// The dirty marks that the changes of a lost mount need, ordered by inode. Each change is marked once.
+    /// The dirty marks that the changes of a lost mount need, ordered by inode. Each change is marked once. They accuse
+    /// nobody, because a brick cannot tell which copy is behind.
     pub fn marks_for(&self, mount: MountId, now: Duration) -> Vec<(Gfid, Changelog)> {
         let changes = self.select(mount, |kind, last| {
             // The mount may have died just after its last change, however late the brick has noticed it.

@@ -74,6 +74,9 @@ async fn set(node: &Node, request: api::Set) -> Result<api::Changed, Error> {
 }
 
 /// Tells a new witness of the bricks that have missed changes before. Returns warnings for the admin.
+///
+/// A volume also gets a new witness when three copies become two. Without a fence, a brick that is behind could then
+/// serve alone.
 pub(super) async fn fence_those_behind(node: &Node, name: &str) -> Vec<String> {
     let view = node.view();
     let Some(volume) = view.state.volumes.get(name).filter(|volume| fence::is_used(volume)) else { return Vec::new() };

@@ -398,7 +398,8 @@ impl Unsynced {
         self.changelogs.must_be_recorded(&marked).is_ok()
     }
 
-    /// The `witnesses` that have a change. Where those that made it are no quorum, a copy counts that has been healed since.
+    /// The `witnesses` that have a change. Where those that made it are no quorum, a copy counts that has been healed
+    /// since. Only these get the mark, because it makes a copy look like the good one.
     async fn accusers(&self, gfid: Gfid, witnesses: ChildSet, lost: Lost, slot: Slot) -> ChildSet {
         let (others, keepers) = (witnesses.minus(lost.by), witnesses.and(lost.kept).minus(lost.by));
         if keepers.is_empty() || keepers == others || self.children.is_quorum(keepers) {

@@ -1,5 +1,5 @@
 //! Open files that their application syncs after each write, as databases and mail indexes are. The WRITE waits briefly
-//! for its fsync, and both travel in one message ([`mortar_types::ThenSync`]).
+//! for its fsync, and both travel in one message ([`mortar_types::ThenSync`]). Bricks count no FSYNC for it.
 //!
 //! The write stays queued until the disks have it, and requests and recalls that need the file wait as long. So only a
 //! sync that is likely to be quick goes along: that of one small write since the last sync.

@@ -1,5 +1,6 @@
 //! Writes that ask for their own sync. In a long streak ([`crate::tree::streak`]), a small one goes to the intent log
-//! where the file system would have to commit its journal.
+//! where the file system would have to commit its journal. An overwrite with fdatasync takes one flush anyway, so it
+//! gets a record only if its file has records already.
 
 use bytes::Bytes;
 use mortar_sys::{Loc, Result};
