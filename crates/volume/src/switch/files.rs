@@ -20,6 +20,8 @@ pub(super) struct File {
     /// The open flags; `None` for a directory.
     flags: Option<u32>,
     bound: Mutex<Arc<Binding>>,
+    /// Held while the file is taken over to another graph. A second fd there would take the locks along when it is closed.
+    pub(super) takeover: tokio::sync::Mutex<()>,
     pub(super) listed: Mutex<Listed>,
     /// A sync through another fd has reported a loss while this one was open.
     has_loss: AtomicBool,
@@ -38,10 +40,6 @@ pub(super) struct Binding {
 impl Binding {
     pub(super) fn is_in(&self, top: &Arc<dyn Fops>) -> bool {
         is_same(&self.top, top)
-    }
-
-    pub(super) const fn top(&self) -> &Arc<dyn Fops> {
-        &self.top
     }
 
     /// Closes the fd and waits for the reply. If a request still uses the binding, it is closed later, when dropped.
@@ -74,7 +72,14 @@ impl File {
     /// A file that has just been opened in the graph of `top`. `flags` is `None` for a directory.
     pub(super) fn opened(top: &Arc<dyn Fops>, gfid: Gfid, flags: Option<u32>, fd: Fd) -> Self {
         let binding = bind(top, gfid, flags, fd);
-        Self { gfid, flags, bound: Mutex::new(binding), listed: Mutex::default(), has_loss: AtomicBool::new(false) }
+        Self {
+            gfid,
+            flags,
+            bound: Mutex::new(binding),
+            takeover: tokio::sync::Mutex::default(),
+            listed: Mutex::default(),
+            has_loss: AtomicBool::new(false),
+        }
     }
 
     pub(super) fn binding(&self) -> Arc<Binding> {
@@ -92,15 +97,10 @@ impl File {
         Ok(bind(top, gfid, self.flags, reply.fd))
     }
 
-    /// Uses this binding from now on, unless another task has already opened the file in the same graph. Returns the
-    /// binding in use.
-    pub(super) fn rebind(&self, binding: Arc<Binding>) -> Arc<Binding> {
+    /// Uses this binding from now on.
+    pub(super) fn rebind(&self, binding: Arc<Binding>) {
         debug_assert_eq!(binding.gfid, self.gfid, "an open file is the same inode in every graph");
-        let mut bound = self.bound.lock();
-        if !bound.is_in(binding.top()) {
-            *bound = binding;
-        }
-        Arc::clone(&bound)
+        *self.bound.lock() = binding;
     }
 }
 

@@ -10,6 +10,7 @@ use mortar_set::Quiet;
 use mortar_types::fop::Lk;
 use mortar_types::{Context, Fd, Fops, Moment, Outcome, Upcall};
 use mortar_wire::volfile::Volfile;
+use tokio::time::Instant;
 
 use super::files::{Binding, File};
 use super::{HealOnAccess, Switch, SwitchCore, absence, renewal};
@@ -93,7 +94,7 @@ impl Switch {
         let is_renewed = renewal::renew(&before, self.limits).await;
         let after = core.change(&before, plan, &self.heal, self.limits.migrate).await?;
         if has_grown {
-            *core.absences.grown_at.lock() = Some(tokio::time::Instant::now());
+            *core.absences.grown_at.lock() = Some(Instant::now());
         }
         core.graph.store(Arc::new(after));
         retire();
@@ -129,30 +130,46 @@ impl SwitchCore {
         self.files.all().iter().for_each(|(_, file)| file.listed.lock().outdate());
         if !is_same(&before.top, &after.top) {
             self.listen_to(&after.top);
-            let files = futures::stream::iter(self.files.all());
-            let moved = files.for_each_concurrent(OPENS_AT_A_TIME, |(fd, file)| {
-                let top = &after.top;
-                async move {
-                    if let Err(failure) = self.take_over(top, fd, &file).await {
-                        tracing::warn!(gfid = %file.gfid, errno = %failure.errno, "not opened in the changed volume yet");
-                    }
-                }
-            });
-            if tokio::time::timeout(limit, moved).await.is_err() {
-                tracing::warn!("bricks are slow to open files again; the rest is opened when it is used");
-            }
+            self.take_files_over(&after.top, limit).await;
         }
         tracing::debug!(serial = self.serial.load(Ordering::Relaxed), "another graph serves");
         Ok(after)
     }
 
+    /// Takes over as many files as `limit` allows. Those that are under way then are finished in the background.
+    async fn take_files_over(self: &Arc<Self>, top: &Arc<dyn Fops>, limit: Duration) {
+        let fds: Vec<Fd> = self.files.all().into_iter().map(|(fd, _)| fd).collect();
+        let (core, top, until) = (Arc::clone(self), Arc::clone(top), Instant::now() + limit);
+        let mut taking = Box::pin(async move {
+            let (core, top) = (&core, &top);
+            let take = |fd| async move {
+                if let Some(file) = core.files.get(fd).filter(|_| Instant::now() < until)
+                    && let Err(failure) = core.take_over(top, fd, &file).await
+                {
+                    tracing::warn!(gfid = %file.gfid, errno = %failure.errno, "not opened in the changed volume yet");
+                }
+            };
+            futures::stream::iter(fds).for_each_concurrent(OPENS_AT_A_TIME, take).await;
+        });
+        if tokio::time::timeout_at(until, &mut taking).await.is_err() {
+            tracing::warn!("bricks are slow to open files again; the rest is opened when it is used");
+            tokio::spawn(taking);
+        }
+    }
+
     /// Moves an open file to the graph of `top`, with its locks. It is closed in the old graph.
+    ///
+    /// This must run to its end: the bricks bind the locks to the new fd, and release them if that is closed.
     pub(super) async fn take_over(
         self: &Arc<Self>,
         top: &Arc<dyn Fops>,
         fd: Fd,
         file: &Arc<File>,
     ) -> Outcome<Arc<Binding>> {
+        let _alone = file.takeover.lock().await;
+        if let Some(binding) = Some(file.binding()).filter(|binding| binding.is_in(top)) {
+            return Ok(binding);
+        }
         let new = file.open_at(top).await?;
         let held = self.locks.lock().through(file.gfid, fd);
         for held in held {
@@ -161,7 +178,8 @@ impl SwitchCore {
             // The layer above reclaims the lock once more, and decides whether it is lost.
             drop(top.fop(&ctx, Lk { fd: new.fd, ..reclaim::request(&held) }).await);
         }
-        Ok(file.rebind(new))
+        file.rebind(Arc::clone(&new));
+        Ok(new)
     }
 }
 

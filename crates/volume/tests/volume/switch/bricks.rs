@@ -134,9 +134,13 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) async fn new(volfile: &Volfile) -> Self {
+        Self::with_limits(volfile, Limits::default()).await
+    }
+
+    pub(crate) async fn with_limits(volfile: &Volfile, limits: Limits) -> Self {
         let graph = Graph::build(volfile, GraphOptions::new("fuse", "/v")).unwrap();
         graph.wait_up(std::time::Duration::from_secs(30)).await.unwrap();
-        let limits = Limits { drain: std::time::Duration::from_secs(60), ..Limits::default() };
+        let limits = Limits { drain: std::time::Duration::from_secs(60), ..limits };
         let switch = Switch::new(graph, limits, |_| {});
         Self { top: HeldLocks::new(Arc::clone(&switch) as Arc<dyn Fops>), switch }
     }

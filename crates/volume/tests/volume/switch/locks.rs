@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use mortar_client::ConnectionState;
-use mortar_types::fop::{Fd, Flock, Flush, Lk, LockCmd, LockType, Open};
-use mortar_types::{Context, Errno, Gfid, LkOwner, Outcome};
+use mortar_types::fop::{Fd, Flock, Flush, Lk, LockCmd, LockType, Open, Write};
+use mortar_types::{Context, Errno, Fops as _, Gfid, LkOwner, Outcome};
+use mortar_volume::switch::Limits;
 
 use super::bricks::{Client, Local, key, volfile};
 
@@ -48,6 +50,35 @@ async fn a_lock_is_held_before_and_after_and_gone_after_unlock_or_flush() {
     let flush = Flush { gfid, fd: theirs, xdata: None };
     other.top.fop(&Context::default().with_owner(LkOwner::from_u64(2)), flush).await.unwrap();
     lock(&holder, gfid, fd, 1, LockCmd::Set, LockType::Write).await.unwrap();
+}
+
+/// The time ends while some files are being opened and locked. Several requests at once then need each of the others.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn locks_are_kept_when_the_change_has_too_little_time_for_the_files() {
+    for ms in [0, 5, 20, 80] {
+        let Some([one, two]) = Local::several() else { return };
+        let (first, migrate) = (volfile(&[&one, &two], &[]), Duration::from_millis(ms));
+        let holder = Client::with_limits(&first, Limits { migrate, ..Limits::default() }).await;
+        let (other, mut files) = (Client::new(&first).await, Vec::new());
+        for name in 0..100 {
+            let file = holder.create(&name.to_string()).await;
+            let (gfid, theirs) = (file.stat.gfid, open(&other, file.stat.gfid).await);
+            lock(&holder, gfid, file.fd, 1, LockCmd::Set, LockType::Write).await.unwrap();
+            assert_eq!(lock(&other, gfid, theirs, 2, LockCmd::Set, LockType::Write).await, BUSY);
+            files.push((gfid, file.fd, theirs));
+        }
+        holder.take(&volfile(&[&one, &two], &[("cluster/replicate", "eager-lock", "off")])).await;
+        let write = async |(gfid, fd, _): &(Gfid, Fd, Fd)| {
+            let ctx = Context::default();
+            let write = || holder.switch.call(&ctx, Write::new(*gfid, *fd, 0, "mail").into());
+            assert!(join_all([write(), write()]).await.iter().all(Result::is_ok));
+        };
+        join_all(files.iter().map(write)).await;
+        for (gfid, fd, theirs) in files {
+            assert_eq!(lock(&other, gfid, theirs, 2, LockCmd::Set, LockType::Write).await, BUSY, "after {ms} ms");
+            holder.write(gfid, fd, 0, b"mail").await.unwrap();
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
