@@ -119,6 +119,10 @@ pub struct EarlierUse {
     /// A hash of the paths and sizes of its first files; `None` without files, and from older programs.
     #[serde(default)]
     pub listing: Option<[u8; 32]>,
+    /// The range of hashes that its root has, which copies share and other sets lack. `None` if it is empty, and from older
+    /// programs.
+    #[serde(default)]
+    pub range: Option<(u32, u32)>,
     pub has_files: bool,
     /// Some file is not empty. On an arbiter, all are.
     pub has_contents: bool,
@@ -126,6 +130,9 @@ pub struct EarlierUse {
     /// It was taken out of a replica set that went on without it. False from older programs.
     #[serde(default)]
     pub has_left: bool,
+    /// It has last served as an arbiter. False for bricks of GlusterFS and of older programs.
+    #[serde(default)]
+    pub was_arbiter: bool,
     pub is_sharded: bool,
 }
 
@@ -146,6 +153,11 @@ pub enum Misfit {
 
 /// Checks the bricks of a new volume with sets of `group` bricks. `has_arbiters`: the last one of each is an arbiter.
 pub fn misfit(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option<Misfit> {
+    let is_arbiter = |at: usize| has_arbiters && at % group == group - 1;
+    if let Some(at) = (0..bricks.len()).find(|at| bricks[*at].was_arbiter && bricks[*at].has_files && !is_arbiter(*at))
+    {
+        return Some(Misfit::WasArbiter(at));
+    }
     for (number, set) in bricks.chunks(group).enumerate().filter(|_| has_arbiters) {
         if let [copies @ .., arbiter] = set
             && arbiter.has_contents
@@ -166,16 +178,18 @@ pub fn misfit(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option
     let used = || bricks.iter().enumerate().filter(|(_, brick)| brick.volume.is_some() && !brick.gfids.is_empty());
     let mut pairs = used().flat_map(|one| used().map(move |other| (one, other)));
     pairs.find_map(|((at, one), (other_at, other))| {
-        // Copies that wait for a heal may differ in anything.
+        // Copies that wait for a heal may differ in all their files. Their ranges then tell whether they are copies.
         let is_healed = !one.has_pending_heals && !other.has_pending_heals;
+        let share_range = one.range.zip(other.range).map(|(one, other)| one == other);
         let is_apart = || !one.gfids.iter().any(|gfid| other.gfids.contains(gfid));
-        let is_arbiter = has_arbiters && at % group == group - 1;
         if at / group != other_at / group {
-            (one.gfids == other.gfids).then_some(Misfit::WereCopies(at, other_at))
-        } else if one.volume != other.volume || (is_healed && is_apart()) {
+            let were_copies = !is_healed && one.volume == other.volume && share_range == Some(true);
+            (one.gfids == other.gfids || were_copies).then_some(Misfit::WereCopies(at, other_at))
+        } else if one.volume != other.volume || ((is_healed || share_range == Some(false)) && is_apart()) {
             Some(Misfit::WereNoCopies(at, other_at))
         } else {
-            (is_healed && !is_arbiter && !one.has_contents && other.has_contents).then_some(Misfit::WasArbiter(at))
+            // Pending heals are no excuse: no mark accuses an arbiter of its empty files.
+            (!is_arbiter(at) && !one.has_contents && other.has_contents).then_some(Misfit::WasArbiter(at))
         }
     })
 }
@@ -313,6 +327,31 @@ mod tests {
         assert_eq!(misfit(&three, 3, false), Some(Misfit::WasArbiter(2)));
         three[0].has_pending_heals = true;
         three[1].has_pending_heals = true;
-        assert_eq!(misfit(&three, 3, false), None);
+        assert_eq!(misfit(&three, 3, false), Some(Misfit::WasArbiter(2)));
+        three.reverse();
+        assert_eq!(misfit(&three, 3, true), Some(Misfit::WasArbiter(0)));
+    }
+
+    #[test]
+    fn bricks_that_wait_for_a_heal_are_told_apart_by_their_ranges() {
+        let brick = |(file, start)| EarlierUse {
+            volume: Some(Uuid::nil()),
+            gfids: vec![Uuid::from_u128(file)],
+            range: Some((start, start + 9)),
+            has_pending_heals: file == 1,
+            ..EarlierUse::default()
+        };
+        let (copies, others) = ([(1, 0), (2, 0)].map(brick), [(1, 0), (2, 10)].map(brick));
+        assert_eq!([2, 1].map(|group| misfit(&copies, group, false)), [None, Some(Misfit::WereCopies(0, 1))]);
+        assert_eq!([2, 1].map(|group| misfit(&others, group, false)), [Some(Misfit::WereNoCopies(0, 1)), None]);
+        assert_eq!(misfit(&[(1, 0), (1, 10)].map(brick), 2, false), None, "one has missed a rebalance");
+    }
+
+    #[test]
+    fn an_arbiter_serves_no_data_even_without_its_set() {
+        let arbiter = EarlierUse { was_arbiter: true, has_files: true, ..EarlierUse::default() };
+        assert_eq!(misfit(&[arbiter.clone(), EarlierUse::default()], 2, false), Some(Misfit::WasArbiter(0)));
+        assert_eq!(misfit(std::slice::from_ref(&arbiter), 1, false), Some(Misfit::WasArbiter(0)));
+        assert_eq!(misfit(&[EarlierUse { has_files: false, ..arbiter }], 1, false), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Which bricks the marks of an earlier volume accuse, when a volume is created anew over its bricks.
+//! Which bricks the marks of an earlier volume accuse, when its bricks come into a volume under new numbers.
 //!
 //! A mark names a brick by its number in the earlier volume, and nothing on the bricks shows which of them had that
 //! number. But a brick never accuses itself. So a number stands for one of the bricks that do not use it. Where several

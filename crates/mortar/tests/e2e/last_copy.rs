@@ -292,6 +292,52 @@ fn an_empty_brick_that_is_added_beside_a_used_one_is_filled() {
     });
 }
 
+#[test]
+fn a_set_that_is_added_again_keeps_its_pending_heals() {
+    run("a_set_that_is_added_again_keeps_its_pending_heals", || {
+        let lab = started("replica 2 @a @b @c @d")?;
+        in_fresh_mount(&lab, "for n in $(seq 20); do echo old | tee $n > removed$n; done")?;
+        stop_brick(&lab, "c")?;
+        in_fresh_mount(&lab, "rm removed* && for n in $(seq 20); do echo new | dd of=$n conv=notrunc,fsync; done")?;
+        volume(&lab, "remove-brick imap0 @c @d force")?;
+        volume(&lab, "add-brick imap0 @c @d force")?;
+        in_fresh_mount(&lab, "test \"$(cat * | uniq -c | xargs)\" = '20 new'")?;
+        soon(lab.host("gfs1"), "cd /srv/gfs && diff -r -x '.glusterfs*' c d && ! grep -l old c/*")?;
+        cluster::healed(&lab, PATIENCE)
+    });
+}
+
+#[test]
+fn a_stale_copy_does_not_become_a_subvolume() {
+    run("a_stale_copy_does_not_become_a_subvolume", || {
+        let lab = started("replica 2 @a @b")?;
+        in_fresh_mount(&lab, "echo old | tee kept removed")?;
+        stop_brick(&lab, "a")?;
+        in_fresh_mount(&lab, "echo new > kept && rm removed")?;
+        volume(&lab, "stop imap0")?;
+        volume(&lab, "delete imap0")?;
+        refused(volume(&lab, "create imap0 @a @b force"), "are copies of each other")
+    });
+}
+
+#[test]
+fn bricks_with_pending_heals_keep_their_sets() {
+    run("bricks_with_pending_heals_keep_their_sets", || {
+        let lab = started("replica 2 @a @b @c @d")?;
+        in_fresh_mount(&lab, "for n in $(seq 20); do echo old > old$n; done")?;
+        stop_brick(&lab, "a")?;
+        stop_brick(&lab, "c")?;
+        in_fresh_mount(&lab, "rm old* && for n in $(seq 20); do echo new > new$n; done")?;
+        volume(&lab, "stop imap0")?;
+        volume(&lab, "delete imap0")?;
+        refused(volume(&lab, "create imap0 @a @b @c @d force"), "are copies of each other")?;
+        refused(volume(&lab, "create imap0 replica 2 @b @d force"), "hold the files of different replica sets")?;
+        volume(&lab, "create imap0 replica 2 @a @b @c @d force")?;
+        volume(&lab, "start imap0")?;
+        in_fresh_mount(&lab, "test \"$(cat * | uniq -c | xargs)\" = '20 new'")
+    });
+}
+
 /// Uses files that the heal, which is switched off, has not reached.
 const USES_ALL: &str = "exec 9>> a/b/locked && flock 9 && touch /run/locked && until [ -e /run/grown ]; do sleep 0.1; done \
     && echo more >&9 && ! flock -n a/b/locked true && echo more >> a/b/mail && sync a/b/mail && chmod 600 a/b/mail \
@@ -328,7 +374,9 @@ fn a_volume_over_used_bricks_serves_their_files_whole() {
         in_fresh_mount(&lab, "echo start > image && echo end | dd of=image bs=1M seek=9")?;
         volume(&lab, "stop imap0")?;
         volume(&lab, "delete imap0")?;
-        refused(volume(&lab, "create imap0 replica 3 @a @b @c force"), "c holds an arbiter's empty files")?;
+        for bricks in ["replica 3 @a @b @c", "replica 3 arbiter 1 @c @b @a", "replica 2 @c @new", "@c"] {
+            refused(volume(&lab, &format!("create imap0 {bricks} force")), "c holds an arbiter's empty files")?;
+        }
         refused(volume(&lab, "create imap0 @a @b force"), "are copies of each other")?;
         let said = volume(&lab, "create imap0 replica 2 @new @a force")?;
         ensure!(said.contains("features.shard is turned on"), "{said}");

@@ -16,11 +16,13 @@ use super::brick_placement::{self, BrickSetup, Failed, change_error};
 use super::departure::Departure;
 use super::rebalance::{absent, can_move_files, gathered, let_short_job_end};
 use super::routing::route;
+use super::takeover::{self, Takeover};
 use super::volume::{changed, settle};
 use super::volume_locks::{Scope, locked};
-use super::{heal, hooks, inspection, status, takeover};
+use super::{heal, hooks, inspection, status};
 use crate::bricks::UndoRecord;
 use crate::bricks::mark_empty_bricks::{Accuser, Marking, accuse, fence_empty, mark_dirty};
+use crate::bricks::old_marks::Half;
 use crate::hooks::Operation;
 use crate::members::node::{Node, refusal_error};
 use crate::mortard::Mortard;
@@ -89,15 +91,20 @@ async fn add(mortard: Arc<Mortard>, request: api::Add) -> Result<Changed, Error>
     let grows_sets = after.as_ref().is_some_and(|after| after.layout != before.layout);
     let work = BrickSetup::of(&view.state, before.id, request.force, &bricks).joining(grows_sets);
     work.check(node, &view.state).await?;
-    let empty =
-        if grows_sets { Vec::new() } else { takeover::check_places(node, before.id, &bricks, before.layout).await? };
+    // A brick that joins a set is erased, so only new sets bring anything along.
+    let new_sets = if grows_sets { &[] } else { &bricks[..] };
+    let empty = takeover::check_places(node, before.id, new_sets, before.layout).await?;
+    let takeover = Takeover::find(node, &before.name, before.layout, new_sets, before.next_brick).await?;
     let made = work.make(node, &view.state).await?;
     let written = async {
         BrickSetup::of(&view.state, before.id, true, &empty).joining(true).make(node, &view.state).await?;
         if !witnesses.is_empty() {
             accuse(node, before, &witnesses, true, Marking::Anew).await?;
         }
-        let sharding = if grows_sets { None } else { takeover::keep_sharding(node, &request.volume, &bricks).await? };
+        // The bricks start with the command, and an old mark may then name the wrong one.
+        takeover.rename(node, Half::AddNew).await?;
+        takeover.rename(node, Half::DropOld).await?;
+        let sharding = takeover::keep_sharding(node, &request.volume, new_sets).await?;
         let mut applied = hooks::around(node, Operation::AddBrick, &request.volume, &[], node.write(command)).await?;
         applied.warnings.extend(sharding);
         Ok::<_, Error>(applied)
@@ -110,6 +117,9 @@ async fn add(mortard: Arc<Mortard>, request: api::Add) -> Result<Changed, Error>
         }
     };
     let mut answer = changed(applied);
+    if takeover.has_pending_heals() {
+        answer.warnings.extend(super::options::fence_those_behind(node, &request.volume).await);
+    }
     answer.warnings.extend(settled(node, &request.volume).await);
     if !witnesses.is_empty() {
         fill(node, before.clone(), witnesses, false).await;

@@ -1,4 +1,4 @@
-//! A volume that is created over the bricks of an earlier one keeps their replica sets, their sharding and their
+//! Used bricks that come into a volume, by `create` or `add-brick`, keep their replica sets, their sharding and their
 //! accusations ([`mortar_logic::pool::old_marks`]).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,7 @@ use axum::Router;
 use futures::future::{join_all, try_join_all};
 use mortar_api::{Error, ErrorKind, Operation};
 use mortar_logic::pool::contents::{EarlierUse, Misfit, misfit, must_be_filled, outdated};
-use mortar_logic::pool::{Command, NewBrick, NewVolume, Volume, VolumeLayout, VolumeState, old_marks};
+use mortar_logic::pool::{Command, NewBrick, Volume, VolumeLayout, VolumeState, old_marks};
 use mortar_logic::values::is_on;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -21,6 +21,7 @@ use super::routing::route;
 use crate::bricks::old_marks::{Half, accused, rename};
 use crate::members::ask::ask;
 use crate::members::node::Node;
+use crate::members::peers::channel::is_unknown_request;
 use crate::mortard::Mortard;
 
 /// Asks which bricks the marks on a brick of the asked node accuse. With `rename`, renames the marks instead.
@@ -130,40 +131,52 @@ pub(super) async fn keep_sharding_at_first_start(node: &Node, volume: &Volume) -
     keep_sharding(node, &volume.name, &bricks).await
 }
 
-/// The marks to rename for a new volume: for each brick its member, its path and the new names.
+/// The marks that new replica sets bring along: for each brick with any, its member, its path and the new names.
 pub(super) struct Takeover(Vec<(Uuid, String, BTreeMap<String, Vec<String>>)>);
 
 impl Takeover {
+    /// `first_id`: the number that the first of `bricks` gets in `volume`.
+    ///
     /// # Errors
     /// When a brick cannot be read or its marks cannot be placed: old contents could pass for good ones.
-    pub(super) async fn find(node: &Node, new: &NewVolume) -> Result<Self, Error> {
+    pub(super) async fn find(
+        node: &Node,
+        volume: &str,
+        layout: VolumeLayout,
+        bricks: &[NewBrick],
+        first_id: u32,
+    ) -> Result<Self, Error> {
         let mut renames = Vec::new();
-        let VolumeLayout::Replicate { arbiter, .. } = new.layout else { return Ok(Self(renames)) };
-        for (set, bricks) in new.bricks.chunks(new.layout.set_len()).enumerate() {
-            let ids: Vec<String> =
-                (0..bricks.len()).map(|at| format!("{}-client-{}", new.name, set * bricks.len() + at)).collect();
+        let VolumeLayout::Replicate { arbiter, .. } = layout else { return Ok(Self(renames)) };
+        let owner = |brick: &NewBrick| brick.node.unwrap_or_else(|| node.uuid());
+        let mut ids = (first_id..).map(|number| format!("{volume}-client-{number}"));
+        for bricks in bricks.chunks(layout.set_len()) {
+            let ids: Vec<String> = ids.by_ref().take(bricks.len()).collect();
             let mut accused = Vec::new();
             for brick in bricks {
-                let owner = brick.node.unwrap_or_else(|| node.uuid());
-                accused.push(accused_on(node, owner, &brick.path).await?);
+                accused.push(match accused_on(node, owner(brick), &brick.path).await {
+                    Err(error) if is_unknown_request(&error) => BTreeSet::new(),
+                    answer => answer?,
+                });
             }
             if let Some(id) = old_marks::unplaced(&accused, (arbiter > 0).then(|| bricks.len() - 1)) {
                 return Err(unplaced(bricks, id));
             }
-            for (brick, renamed) in bricks.iter().zip(old_marks::rename(&accused, &ids)) {
-                if !renamed.is_empty() {
-                    let owner = brick.node.unwrap_or_else(|| node.uuid());
-                    renames.push((owner, brick.path.clone(), renamed));
-                }
-            }
+            let renamed = bricks.iter().zip(&accused).zip(old_marks::rename(&accused, &ids));
+            let marked = renamed.filter(|((_, accused), _)| !accused.is_empty());
+            renames.extend(marked.map(|((brick, _), renamed)| (owner(brick), brick.path.clone(), renamed)));
         }
         Ok(Self(renames))
+    }
+
+    pub(super) const fn has_pending_heals(&self) -> bool {
+        !self.0.is_empty()
     }
 
     /// # Errors
     /// When a brick cannot be written.
     pub(super) async fn rename(&self, node: &Node, half: Half) -> Result<(), Error> {
-        for (owner, path, renamed) in &self.0 {
+        for (owner, path, renamed) in self.0.iter().filter(|(.., renamed)| !renamed.is_empty()) {
             let request = OldMarks { path: path.clone(), rename: Some((half, renamed.clone())) };
             ask(node, *owner, &request, PREPARE_TIMEOUT).await?;
         }

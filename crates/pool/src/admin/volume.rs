@@ -89,7 +89,7 @@ async fn create(mortard: Arc<Mortard>, request: api::Create) -> Result<api::Chan
     let made = work.make(node, &view.state).await?;
     let written = async {
         BrickSetup::of(&view.state, new.id, true, &empty).joining(true).make(node, &view.state).await?;
-        let takeover = Takeover::find(node, &new).await?;
+        let takeover = Takeover::find(node, &new.name, new.layout, &new.bricks, 0).await?;
         takeover.rename(node, Half::AddNew).await?;
         Ok::<_, Error>((node.write(command).await?, takeover))
     };

@@ -35,7 +35,7 @@ use uuid::Uuid;
 
 use crate::bricks::mark_empty_bricks::{Accuser, Marking, accuse, fence_empty};
 use crate::bricks::testimony::may_be_behind;
-use crate::bricks::volume_id_of;
+use crate::bricks::{mark_role, volume_id_of};
 use crate::members::ask::ask;
 use crate::members::node::Node;
 use crate::members::peers::channel::is_unknown_request;
@@ -338,6 +338,7 @@ async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
             Record::new(own.volume.id, own.id())
         }
     };
+    note_role(own).await;
     if own.others().next().is_none() {
         return Ok(());
     }
@@ -394,6 +395,15 @@ async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
     ages.waiting.lock().remove(&own.path);
     raise(ages, own, &others).await;
     Ok(())
+}
+
+/// A brick that cannot be written starts all the same.
+async fn note_role(own: &LocalBrick) {
+    let (path, is_arbiter) = (own.path.clone(), own.volume.bricks[own.index].arbiter);
+    let marking = tokio::task::spawn_blocking(move || mark_role(&path, is_arbiter));
+    if !matches!(tokio::time::timeout(ANSWER_TIMEOUT, marking).await, Ok(Ok(Ok(())))) {
+        tracing::warn!(brick = own.id(), is_arbiter, "the brick's role cannot be noted on its disk");
+    }
 }
 
 /// Before a good brick starts: stops the old ones that have served without it. A heal would spread their contents.

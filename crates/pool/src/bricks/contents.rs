@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use mortar_logic::distribute::layout::Part;
 use mortar_logic::distribute::linkto;
 use mortar_logic::pool::age::Record;
 use mortar_logic::pool::contents::{EarlierUse, Testimony};
@@ -104,14 +105,25 @@ pub(crate) fn earlier_use(brick: &Path) -> io::Result<EarlierUse> {
         listing: (!sample.is_empty()).then(|| listing.finalize().into()),
         volume,
         gfids: sample.iter().filter_map(|(path, _)| gfid_of(path)).collect(),
+        range: range(brick),
         has_files: !sample.is_empty(),
         has_contents: sample.iter().any(|(_, stat)| stat.is_file() && stat.len() > 0),
         has_pending_heals: volume.is_some() && indexed(brick)?.next().is_some(),
         has_left: volume.is_some() && brick.join(super::LEFT).exists(),
+        was_arbiter: volume.is_some() && brick.join(super::ARBITER).exists(),
         // A thin image may have no piece but its first.
         is_sharded: pieces.any(|piece| piece.file_name() != ".remove_me")
             || sample.iter().any(|(path, _)| has_xattr(&brick.join(path), keys::XATTR_SHARD_BLOCK_SIZE)),
     })
+}
+
+/// The range of hashes of a brick's root. The only set of a volume may have no layout.
+fn range(brick: &Path) -> Option<(u32, u32)> {
+    let mut value = [0; Part::BYTES];
+    match lgetxattr(brick, keys::XATTR_DHT, &mut value) {
+        Err(rustix::io::Errno::NODATA) => Some((0, u32::MAX)),
+        length => Part::decode(&value[..length.ok()?]).filter(|it| !it.is_empty()).map(|it| (it.start, it.stop)),
+    }
 }
 
 /// Up to `count` files, with paths from the brick's root. Equal bricks give the same ones.

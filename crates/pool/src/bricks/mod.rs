@@ -33,6 +33,8 @@ use path::Candidate;
 const VOLUME_ID: &str = "trusted.glusterfs.volume-id";
 /// The file that [`mark_left`] makes.
 const LEFT: &str = ".glusterfs/mortar-left";
+/// The file that [`mark_role`] makes.
+const ARBITER: &str = ".glusterfs/mortar-arbiter";
 
 /// A directory that is, or will become, a brick.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +110,16 @@ pub(crate) fn mark_left(place: &BrickDirectory, volume_id: Uuid) -> Result<(), E
     }
     crate::paths::replace_file(&path.join(LEFT), b"")
         .map_err(|error| refused(format!("Failed to write {}. Reason : {}", place.path, reason(&error))))
+}
+
+/// Notes on a brick whether it serves as an arbiter. Nothing else tells its files from empty ones.
+fn mark_role(brick: &Path, is_arbiter: bool) -> io::Result<()> {
+    let mark = brick.join(ARBITER);
+    match (is_arbiter, mark.try_exists()?) {
+        (true, false) => crate::paths::replace_file(&mark, b""),
+        (false, true) => std::fs::remove_file(mark),
+        _ => Ok(()),
+    }
 }
 
 /// Discards the directories and link files of a brick that has left the volume without its files. They would bring back

@@ -1,7 +1,7 @@
 //! Marks that an earlier volume has left on bricks, read and renamed while no brick runs ([`mortar_logic::pool::old_marks`]).
 //!
 //! Every inode with marks is in the brick's index, so only indexed inodes are examined. The new marks are added before
-//! the volume is created, and the old ones are removed afterwards: if the creation fails, the bricks are still valid
+//! a volume is created, and the old ones are removed afterwards: if the creation fails, the bricks are still valid
 //! for the old volume.
 
 use std::collections::{BTreeMap, BTreeSet};
