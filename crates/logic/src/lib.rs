@@ -9,6 +9,7 @@ pub mod distribute;
 pub mod guard;
 pub mod heal;
 pub mod health;
+pub mod late_error;
 pub mod listed;
 pub mod liveness;
 pub mod locks;

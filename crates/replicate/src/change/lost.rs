@@ -1,8 +1,8 @@
 //! Acknowledged changes that a power cut may have taken from every copy, until a sync has reported them.
 //!
 //! On a single host the application dies with the power. A client lives on, and its next fsync would vouch for data
-//! that no disk has. So that fsync fails, by the rules of Linux for late errors: once for each fd that was open, and
-//! for a later fd if nobody has been told. Names can be looked up, so they count as lost only if they are wrong.
+//! that no disk has. So that fsync fails with a [`LateError`]. Names can be looked up, so they count as lost only if
+//! they are wrong.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mortar_logic::late_error::LateError;
 use mortar_logic::replicate::unsynced::{Forgotten, Lost};
 use mortar_types::{ChildSet, Fd, Gfid};
 use parking_lot::Mutex;
@@ -93,14 +94,14 @@ impl Evidence {
 struct Record {
     loss: Loss,
     at: Instant,
-    told: Vec<Fd>,
+    reports: LateError,
 }
 
 impl Record {
     fn concerns(&self, fd: Fd) -> bool {
-        let was_open = !fd.is_anonymous() && fd.0 < self.loss.next_fd.0;
+        let was_open = fd.0 < self.loss.next_fd.0;
         let is_something = self.loss.names.as_ref().is_none_or(|names| !names.is_empty());
-        is_something && (self.told.is_empty() || was_open && !self.told.contains(&fd))
+        is_something && self.reports.is_due(if was_open { fd } else { Fd::ANONYMOUS })
     }
 }
 
@@ -138,10 +139,10 @@ impl Losses {
     pub(crate) fn note(&self, mut gfid: Gfid, mut loss: Loss) {
         let mut records = self.records.lock();
         if records.len() >= INODES_MAX && self.has_told.swap(false, Ordering::Relaxed) {
-            records.retain(|_, record| record.told.is_empty());
+            records.retain(|_, record| !record.reports.is_reported());
         }
         match records.remove(&gfid) {
-            Some(Record { loss: earlier, told, .. }) if told.is_empty() => {
+            Some(Record { loss: earlier, reports, .. }) if !reports.is_reported() => {
                 loss.is_everywhere |= earlier.is_everywhere;
                 loss.is_of_inode |= earlier.is_of_inode;
                 loss.names = loss.names.zip(earlier.names).map(|(mut names, mut earlier)| {
@@ -153,7 +154,7 @@ impl Losses {
             None if records.len() >= INODES_MAX => (gfid, loss.names) = (ANY_INODE, None),
             _ => {}
         }
-        records.insert(gfid, Record { loss, at: Instant::now(), told: Vec::new() });
+        records.insert(gfid, Record { loss, at: Instant::now(), reports: LateError::default() });
     }
 
     pub(super) fn note_place(&self, gfid: Gfid, dir: Gfid, name: &Bytes, committed_after: Duration) {
@@ -173,7 +174,7 @@ impl Losses {
         let mut places = std::mem::take(&mut *before.places.lock());
         places.iter_mut().for_each(|(gfid, place)| place.is_taken_over = place.is_doubted(*gfid, &records));
         *self.places.lock() = places;
-        for (gfid, record) in records.into_iter().filter(|(_, record)| record.told.is_empty()) {
+        for (gfid, record) in records.into_iter().filter(|(_, record)| !record.reports.is_reported()) {
             self.note(gfid, Loss { next_fd: Fd(0), ..record.loss });
         }
     }
@@ -207,7 +208,9 @@ impl Losses {
             self.places.lock().entry(gfid).or_insert(place);
         }
         let record = match sibling.records.lock().entry(gfid) {
-            Entry::Occupied(found) if found.get().told.is_empty() && found.get().loss.is_of_inode => found.remove(),
+            Entry::Occupied(found) if !found.get().reports.is_reported() && found.get().loss.is_of_inode => {
+                found.remove()
+            }
             _ => return,
         };
         cov_mark::hit!(loss_follows_its_file);
@@ -289,9 +292,8 @@ impl Losses {
     fn tell_of(&self, gfid: Gfid, fd: Fd) -> bool {
         let mut records = self.records.lock();
         let Some(record) = records.get_mut(&gfid).filter(|record| record.concerns(fd)) else { return false };
-        record.told.push(fd);
         self.has_told.store(true, Ordering::Relaxed);
-        true
+        record.reports.report(fd)
     }
 }
 

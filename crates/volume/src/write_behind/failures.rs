@@ -1,12 +1,12 @@
 //! Changes that failed after they were answered: which fds must report the error, and which later changes must not run.
 //!
-//! As on Linux (`errseq_t`), each fd that was open at the time reports the error once, from fsync or close. If no fd
-//! has reported it yet, the next fd that is opened on the inode does.
+//! An fd reports its [`LateError`] from fsync or close.
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
 use mortar_logic::changes::Change;
+use mortar_logic::late_error::LateError;
 use mortar_types::{Errno, Fd, Gfid};
 
 use super::numbers::{ChangeNumber, FailureNumber};
@@ -20,8 +20,6 @@ pub(super) struct Failures {
     /// The number of the last failure; the first one has 1.
     last: FailureNumber,
     inodes: HashMap<Gfid, Failed>,
-    /// For each fd: the last failure that it need not report. An fd without an entry must report any failure.
-    informed: HashMap<Fd, FailureNumber>,
     /// Names that a failed change should have created or removed.
     names: HashMap<(Gfid, Bytes), Unchanged>,
 }
@@ -29,7 +27,7 @@ pub(super) struct Failures {
 struct Failed {
     errno: Errno,
     number: FailureNumber,
-    is_heard: bool,
+    reports: LateError,
     /// The file lacks contents that the application believes written.
     lacks_contents: bool,
 }
@@ -43,7 +41,7 @@ struct Unchanged {
 impl Failed {
     /// Whether the file lacks contents and the error has not been reported yet.
     const fn hides(&self) -> bool {
-        self.lacks_contents && !self.is_heard
+        self.lacks_contents && !self.reports.is_reported()
     }
 }
 
@@ -66,15 +64,16 @@ impl Failures {
         self.inodes.values().any(Failed::hides)
     }
 
-    /// Records a newly opened fd. It reports an earlier failure only if no other fd has reported it yet.
     pub(super) fn opened(&mut self, gfid: Gfid, fd: Fd) {
-        if self.last > FailureNumber::NONE && self.inodes.get(&gfid).is_none_or(|failed| failed.is_heard) {
-            self.informed.insert(fd, self.last);
+        if let Some(failed) = self.inodes.get_mut(&gfid) {
+            failed.reports.opened(fd);
         }
     }
 
-    pub(super) fn closed(&mut self, fd: Fd) {
-        self.informed.remove(&fd);
+    pub(super) fn closed(&mut self, gfid: Gfid, fd: Fd) {
+        if let Some(failed) = self.inodes.get_mut(&gfid) {
+            failed.reports.closed(fd);
+        }
     }
 
     /// Records a failed change. `until` is the last change that was answered before the failure became known.
@@ -84,7 +83,8 @@ impl Failures {
         for gfid in change.inodes.iter().flatten() {
             let lacked = self.inodes.get(gfid).is_some_and(Failed::hides);
             let lacks_contents = lacked || what == FailureKind::Contents && of_file == Some(*gfid);
-            self.inodes.insert(*gfid, Failed { errno, number: self.last, is_heard: false, lacks_contents });
+            self.inodes
+                .insert(*gfid, Failed { errno, number: self.last, reports: LateError::default(), lacks_contents });
         }
         for name in change.names.iter().flatten() {
             let before = self.names.insert(name.clone(), Unchanged { errno, until });
@@ -100,7 +100,7 @@ impl Failures {
     }
 
     fn make_room(&mut self) {
-        self.inodes.retain(|_, failed| !failed.is_heard);
+        self.inodes.retain(|_, failed| !failed.reports.is_reported());
         if self.inodes.len() > INODES_MAX / 2 {
             let mut numbers: Vec<FailureNumber> = self.inodes.values().map(|failed| failed.number).collect();
             numbers.sort_unstable();
@@ -112,18 +112,7 @@ impl Failures {
     /// The error that this fd must report now, if any. Marks the error as reported.
     pub(super) fn hear(&mut self, gfid: Gfid, fd: Fd) -> Option<Errno> {
         let failed = self.inodes.get_mut(&gfid)?;
-        let is_informed = match fd.is_anonymous() {
-            true => failed.is_heard,
-            false => self.informed.get(&fd).is_some_and(|informed| *informed >= failed.number),
-        };
-        if is_informed {
-            return None;
-        }
-        failed.is_heard = true;
-        if !fd.is_anonymous() {
-            self.informed.insert(fd, failed.number);
-        }
-        Some(failed.errno)
+        failed.reports.report(fd).then_some(failed.errno)
     }
 
     /// The error that forbids renaming or linking the file, if any. A file that lacks contents must not replace a good
@@ -198,10 +187,6 @@ mod tests {
         assert_eq!([1, 2].map(|fd| failures.hear(FILE, Fd(fd))), [Some(Errno::ENOSPC); 2]);
         failures.opened(DIRECTORY, Fd(3));
         assert_eq!(failures.hear(DIRECTORY, Fd(3)), Some(Errno::ENOSPC));
-        for fd in 1..4 {
-            failures.closed(Fd(fd));
-        }
-        assert!(failures.informed.is_empty());
     }
 
     #[test]

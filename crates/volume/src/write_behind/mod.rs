@@ -288,7 +288,7 @@ impl Core {
     /// Queues a RELEASE behind the file's changes. If the queue is empty, returns the request in `Continue`.
     fn close(self: &Arc<Self>, ctx: &Context, release: Release) -> ControlFlow<Reply, Request> {
         let mut state = self.state.lock();
-        state.failures.closed(release.fd);
+        state.failures.closed(release.gfid, release.fd);
         state.queue.synced_files.closed(release.gfid, release.fd);
         if state.queue.is_empty() {
             return ControlFlow::Continue(release.into());

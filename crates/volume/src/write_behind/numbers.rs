@@ -18,9 +18,6 @@ impl ChangeNumber {
 pub(super) struct FailureNumber(u64);
 
 impl FailureNumber {
-    /// Before the first failure.
-    pub(super) const NONE: Self = Self(0);
-
     pub(super) const fn next(self) -> Self {
         Self(self.0 + 1)
     }

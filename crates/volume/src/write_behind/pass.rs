@@ -163,7 +163,7 @@ impl WriteBehindState {
                 self.failures.hear(request.gfid()?, request.fd()?)
             }
             Request::Releasedir(release) => {
-                self.failures.closed(release.fd);
+                self.failures.closed(release.gfid, release.fd);
                 None
             }
             _ => None,
