@@ -76,7 +76,7 @@ fn describe(names: &[(Bytes, Conflict)]) -> String {
             Conflict::Type { one, other } => {
                 format!("\"{name}\" has one type on brick {} and another on brick {}", one.0, other.0)
             }
-            Conflict::PieceOfSplitFile => format!("\"{name}\" is a piece of a file in split-brain"),
+            Conflict::PieceOfSplitFile => format!("\"{name}\" is a shard of a file in split-brain"),
             Conflict::NoGfid => format!("\"{name}\" has no gfid on any brick"),
             Conflict::NoAnswer { child, errno } => {
                 format!("brick {} does not say what \"{name}\" is: {errno}", child.0)

@@ -164,7 +164,7 @@ impl PromiseLayer {
     /// Ends all promises to a client that responds but does not invalidate its caches in time, and tells it to drop
     /// everything.
     fn promise_nothing(&self, client: ClientId) {
-        tracing::warn!(client = client.0, "a client does not answer a recall; it is promised nothing any more");
+        tracing::warn!(client = client.0, "a client does not answer a recall; it gets no more leases");
         self.lose(client);
         if let Some(client) = self.clients.read().get(&client) {
             let what = [Recalled::everything()].into();

@@ -49,7 +49,7 @@ pub enum Failure {
     NoContents,
     #[error("'bigger-file' not a valid option for directories")]
     NotForDirectories,
-    #[error("Pieces in {0} are still in split-brain; repeat with source-brick and a brick of that replica set")]
+    #[error("Shards in {0} are still in split-brain; repeat with source-brick and a brick of that replica set")]
     PiecesLeft(String),
     /// The rule settles nothing here.
     #[error("{0}")]

@@ -129,7 +129,7 @@ pub enum AccessRefusal {
     TooMany(usize),
     #[error("The invitation is unknown, used up or older than an hour")]
     NoInvitation,
-    #[error("A client cannot be kept in a folder of a sharded volume such as {0}: pieces of files lie outside it")]
+    #[error("A client cannot be kept in a folder of a sharded volume such as {0}: shards of files lie outside it")]
     FolderOfSharded(String),
     #[error("{0} is no list of rights that a brick could read")]
     BadRights(String),

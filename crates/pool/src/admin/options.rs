@@ -200,7 +200,7 @@ async fn reset(node: &Node, request: api::Reset) -> Result<api::Changed, Error> 
         answer.warnings.push(sharding_stays(&name).message);
     } else if cuts_files {
         answer.warnings.push(format!(
-            "Sharded files end after their first piece now, and a write damages them. To undo that: volume set {name} {SHARD} on"
+            "Sharded files end after their first shard now, and a write damages them. To undo that: volume set {name} {SHARD} on"
         ));
     }
     Ok(answer)
@@ -251,7 +251,7 @@ fn all_but(is_kept: impl Fn(&str) -> bool, state: &PoolConfig, all: Command, nam
 
 fn sharding_stays(name: &str) -> Error {
     let why = format!(
-        "{SHARD} stays on: without it, every sharded file would end after its first piece. Copy the files to a volume without \
+        "{SHARD} stays on: without it, every sharded file would end after its first shard. Copy the files to a volume without \
          sharding. If this one has no sharded file: volume reset {name} {SHARD} force"
     );
     Error::new(ErrorKind::Invalid, why)

@@ -80,7 +80,7 @@ pub(super) async fn set(layer: &Arc<Layer>, ctx: &Context, mut request: Request)
         if valid & setattr_valid::MODE != 0
             && let Err(failure) = pass_mode_on(layer, ctx, &reply.post, fd).await
         {
-            tracing::info!(%gfid, %failure, "pieces keep the former mode of their file");
+            tracing::info!(%gfid, %failure, "shards keep the former mode of their file");
         }
     }
     Ok(Reply::ChangeReply(reply))

@@ -81,7 +81,7 @@ async fn sync_piece(
     };
     target.file.memory.lock().piece_synced(gfid, piece);
     if is_lost {
-        tracing::warn!(gfid = %target.file.gfid, piece.index, "a sync fails: a piece that was written is gone");
+        tracing::warn!(gfid = %target.file.gfid, piece.index, "a sync fails: a shard that was written is gone");
         return Err(Errno::EIO.into());
     }
     Ok(())

@@ -69,7 +69,7 @@ impl Target<'_> {
                 Ok(_) | Err(_) => layer.files.forget_piece(file, index, piece),
             }
         }
-        tracing::error!(gfid = %file.gfid, index, "a piece has a name but cannot be used");
+        tracing::error!(gfid = %file.gfid, index, "a shard has a name but cannot be used");
         Err(Errno::EIO.into())
     }
 
@@ -99,7 +99,7 @@ impl Target<'_> {
         let piece = match layer.child.fop(&creating(root), mknod).await {
             Ok(reply) => reply.stat.gfid,
             Err(failure) if failure.errno == Errno::EEXIST => self.find_piece(root, index).await?.ok_or_else(|| {
-                tracing::error!(gfid = %file.gfid, index, "a piece can neither be made nor found");
+                tracing::error!(gfid = %file.gfid, index, "a shard can neither be made nor found");
                 Errno::EIO
             })?,
             Err(failure) => return Err(failure),

@@ -118,7 +118,7 @@ async fn sweep(layer: &Layer) -> Left {
     let Ok(bases) = markers::list(layer, root).await else { return Left::Later };
     for base in bases {
         left = left.max(sweep_marked(layer, root, base).await.unwrap_or_else(|failure| {
-            tracing::info!(gfid = %base, %failure, "the pieces of a removed file stay for now");
+            tracing::info!(gfid = %base, %failure, "the shards of a removed file stay for now");
             Left::Later
         }));
     }
