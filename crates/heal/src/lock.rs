@@ -93,22 +93,6 @@ impl Session<'_> {
         }
     }
 
-    /// Takes several locks on every child, or none of them: `false` when one of them cannot be had without waiting.
-    pub async fn lock_all_at_once(&self, locks: &[Lock]) -> bool {
-        let attempts = join_all(locks.iter().map(|lock| self.lock_at_once(lock))).await;
-        let is_got = |attempt: &Result<Attempt, Error>| matches!(attempt, Ok(Attempt::Got));
-        if attempts.iter().all(is_got) {
-            return true;
-        }
-        let got = locks.iter().zip(&attempts).filter(|(_, attempt)| is_got(attempt));
-        join_all(got.map(|(lock, _)| self.unlock(lock))).await;
-        false
-    }
-
-    pub async fn unlock_all(&self, locks: &[Lock]) {
-        join_all(locks.iter().map(|lock| self.unlock(lock))).await;
-    }
-
     /// Releases the lock on every child. A child that disconnected has dropped it already.
     pub async fn unlock(&self, lock: &Lock) {
         self.unlock_on(self.there, lock).await;

@@ -37,9 +37,9 @@ impl CopyState {
     }
 }
 
-/// The result of [`Session::set_times_and`].
-pub(crate) struct TimesSet {
-    pub(crate) failed: Vec<(SubvolId, Error)>,
+/// The result of [`Session::set_times`].
+struct TimesSet {
+    failed: Vec<(SubvolId, Error)>,
     /// Some child had a later change time than the model.
     was_any_newer: bool,
 }
@@ -321,7 +321,7 @@ impl Session<'_> {
     /// So the source is asked again.
     pub async fn copy_times(&self, source: SubvolId, model: &CopyState, children: ChildSet) -> Vec<(SubvolId, Error)> {
         let (gfid, mut ctime) = (model.stat.gfid, model.stat.ctime);
-        let mut set = self.set_times_and(model, children, 0).await;
+        let mut set = self.set_times(model, children).await;
         for _ in 0..TIMES_COPIED_AGAIN_MAX {
             if !set.was_any_newer || !set.failed.is_empty() {
                 break;
@@ -329,17 +329,17 @@ impl Session<'_> {
             let looks = self.look_asking(gfid, ChildSet::only(source), Dict::new()).await;
             let Some(newer) = looks.get(source).filter(|look| look.stat.ctime > ctime) else { break };
             cov_mark::hit!(times_change_while_they_are_copied);
-            (set, ctime) = (self.set_times_and(newer, children, 0).await, newer.stat.ctime);
+            (set, ctime) = (self.set_times(newer, children).await, newer.stat.ctime);
         }
         set.failed
     }
 
-    /// Gives the children the model's times by SETATTR, which sets access and modification time as given, and the
-    /// attributes that `others` ([`setattr_valid`]) selects. A brick whose reply shows other times stores none for the
-    /// inode yet, and gets them as initial values (it keeps the later of each).
-    pub(crate) async fn set_times_and(&self, model: &CopyState, children: ChildSet, others: i32) -> TimesSet {
+    /// Gives the children the model's times by SETATTR, which sets access and modification time as given. A brick
+    /// whose reply shows other times stores none for the inode yet, and gets them as initial values (it keeps the later
+    /// of each).
+    async fn set_times(&self, model: &CopyState, children: ChildSet) -> TimesSet {
         let gfid = model.stat.gfid;
-        let valid = setattr_valid::ATIME | setattr_valid::MTIME | setattr_valid::CTIME | others;
+        let valid = setattr_valid::ATIME | setattr_valid::MTIME | setattr_valid::CTIME;
         let answers = self.each(children, |_| Setattr { gfid, stat: model.stat, valid, xdata: None }).await;
         let (mut failed, mut unlike) = (Vec::new(), ChildSet::NONE);
         let times = |stat: &Iatt| (stat.atime, stat.mtime, stat.ctime);

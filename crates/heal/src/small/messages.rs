@@ -5,8 +5,8 @@
 //!  sinks:              contents, attributes and times of all, synced; unlock where no marks are
 //!  others:             marks of all, synced where they accused; unlock
 //! ```
-//! To sync a small file costs more than to copy it. If a brick dies in the middle of a message, it is left in a state that
-//! [`super::steps`] could have left, too.
+//! To sync a small file costs more than to copy it. If a brick dies in the middle of a message, the marks
+//! still stand, and the next heal starts over.
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -16,12 +16,12 @@ use mortar_types::{ChildSet, Dict, Fd, Gfid, Request, SubvolId, Value, keys};
 use mortar_wire::fop::Sequence;
 
 use super::BYTES_MAX;
-use super::plan::{Marks, Plan, Transfer};
-use super::steps::copy_attributes;
-use crate::Healed;
+use super::plan::{Marks, Plan, Transfer, differing_bits};
 use crate::lock::Lock;
 use crate::look::{CopyState, CopyStates};
+use crate::metadata::copy_to;
 use crate::set::{ReplicaSet, Session};
+use crate::{Error, Healed};
 
 /// The most files healed together: enough to pay for a sync, and few enough that a client hardly notices the locks.
 pub(super) const FILES_MAX: usize = 64;
@@ -183,6 +183,19 @@ impl<'a> Planned<'a> {
         let bytes = self.plan.copy.map_or(0, |copy| self.content.len() as u64 * copy.content_to.len() as u64);
         Healed { changed: self.plan.copy.is_some() || !self.plan.marks.are_none, bytes, ..Healed::default() }
     }
+}
+
+/// Copies xattrs to the sinks where they differ. Returns which other attributes are to be set with the times.
+async fn copy_attributes(session: &Session<'_>, gfid: Gfid, copy: &Transfer, looks: &CopyStates) -> Result<i32, Error> {
+    let Some(model) = looks.get(copy.source) else { return Ok(0) };
+    let (wanted, mut others) = (model.attributes(), 0);
+    for (sink, stale) in copy.attributes_to.iter().filter_map(|sink| Some((sink, looks.get(sink)?))) {
+        match differing_bits(&wanted, &stale.attributes()) {
+            Some(bits) => others |= bits,
+            None => copy_to(session, gfid, model, sink, stale).await?,
+        }
+    }
+    Ok(others)
 }
 
 /// Makes all sinks like their sources, on their disks, and syncs dirty sources. Returns whether that was done.

@@ -1,11 +1,9 @@
 //! Heal of small files: attributes and content under all of a heal's locks at once.
 //!
 //! The parts of a heal ([`crate::metadata`], [`crate::data`]) each lock, look and mark for themselves. For a small file that costs
-//! several times the copying. Here one [`plan`] says what the copies of a file need, and there are two ways to carry it out:
-//!
-//! * [`steps`]: one request after the other, which every brick understands;
-//! * [`messages`]: all steps for one or many files in a few messages, for Mortar's own bricks. [`new_files`] brings files together with
-//!   their names in the same way.
+//! several times the copying. Here one [`plan`] says what the copies of a file need, and [`messages`] carries it out for
+//! one or many files in a few messages, which only Mortar's bricks take. [`new_files`] brings files together with their
+//! names in the same way.
 //!
 //! Any case that is not simple ("plain"), such as a lock in use, split-brain, copies that differ without a mark, or a
 //! failed request, is left to those general heals. They can start over, because the marks are taken back last.
@@ -13,7 +11,6 @@
 pub(crate) mod messages;
 pub(crate) mod new_files;
 mod plan;
-mod steps;
 
 use mortar_types::Gfid;
 
@@ -25,8 +22,8 @@ pub(crate) const BYTES_MAX: u64 = 64 << 10;
 
 /// Heals a small file. `None`: the file needs the general heal, which may repeat whatever was done.
 pub(crate) async fn heal(session: &Session<'_>, gfid: Gfid) -> Option<Healed> {
-    if session.all_compound() {
-        return messages::heal(session, &[gfid]).await.pop().flatten();
+    if !session.all_compound() {
+        return None;
     }
-    steps::heal(session, gfid).await
+    messages::heal(session, &[gfid]).await.pop().flatten()
 }
