@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mortar_brick::store::HoldsFiles as _;
+use mortar_testkit::wait;
 use mortar_types::fop::{Lookup, Mknod};
 use mortar_types::{Dict, Errno, Gfid, Value, keys};
 
@@ -17,28 +18,38 @@ fn hold(brick: &Brick, files: &[Gfid], ms: u64) {
 #[test]
 fn who_comes_back_in_time_finds_them() {
     let Some(brick) = Brick::new() else { return };
-    let [held, replaced, missed, other] =
-        ["held", "replaced", "missed", "other"].map(|name| brick.create(ROOT, name, name.as_bytes()).unwrap());
-    hold(&brick, &[held, replaced, missed], 300);
-    for name in ["held", "missed", "other"] {
+    let [held, replaced, other] =
+        ["held", "replaced", "other"].map(|name| brick.create(ROOT, name, name.as_bytes()).unwrap());
+    hold(&brick, &[held, replaced], 60_000);
+    for name in ["held", "other"] {
         brick.unlink(ROOT, name).unwrap();
     }
     let new = brick.create(ROOT, "new", b"new").unwrap();
     brick.rename((ROOT, "new"), (ROOT, "replaced")).unwrap();
     assert_eq!(brick.open(other, 0), Err(Errno::ESTALE));
     assert_eq!(brick.lookup_gfid(held), Err(Errno::ENOENT), "it has no name");
-    let open = [held, replaced].map(|gfid| (gfid, brick.open(gfid, 2).unwrap()));
-
-    std::thread::sleep(Duration::from_millis(1500));
-    assert_eq!(brick.open(missed, 0), Err(Errno::ESTALE));
-    for (gfid, fd) in open {
-        assert!(!brick.read(gfid, fd, 0, 9).unwrap().is_empty());
-        brick.write(gfid, fd, 0, b"more").unwrap();
-        brick.release(gfid, fd);
-        assert_eq!(brick.open(gfid, 0), Err(Errno::ESTALE), "closed after its time");
+    for (gfid, contents) in [(held, "held"), (replaced, "replaced")] {
+        assert_eq!(brick.read(gfid, brick.open(gfid, 2).unwrap(), 0, 9).unwrap(), contents.as_bytes());
     }
     assert_eq!(brick.read_all(new).unwrap(), b"new");
-    assert_eq!(std::fs::read_dir(brick.root().join(".glusterfs/unlink")).unwrap().count(), 0);
+}
+
+#[test]
+fn after_their_time_only_open_ones_stay() {
+    let Some(brick) = Brick::new() else { return };
+    let [open, missed] = ["open", "missed"].map(|name| brick.create(ROOT, name, name.as_bytes()).unwrap());
+    let fd = brick.open(open, 2).unwrap();
+    hold(&brick, &[open, missed], 300);
+    for name in ["open", "missed"] {
+        brick.unlink(ROOT, name).unwrap();
+    }
+    let unlinked = || std::fs::read_dir(brick.root().join(".glusterfs/unlink")).unwrap().count();
+    assert!(wait::until(Duration::from_secs(30), || unlinked() == 1));
+    assert_eq!(brick.open(missed, 0), Err(Errno::ESTALE));
+    brick.write(open, fd, 0, b"more").unwrap();
+    brick.release(open, fd);
+    assert!(wait::until(Duration::from_secs(30), || unlinked() == 0));
+    assert_eq!(brick.open(open, 0), Err(Errno::ESTALE));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use mortar_rpc::tls::{Acceptor, ClientTls, Encryption, HostKey};
 use mortar_rpc::{AuthKind, Endpoint, Procedure, dump};
 use mortar_types::{Context, LkOwner, Pid};
 use mortar_wire::header::ReplyStatus;
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
@@ -35,10 +35,27 @@ const STEP_BACK: Procedure = Procedure::new(PROGRAM, 3, 9);
 const PATIENT: Procedure = Procedure::new(PROGRAM, 3, 10);
 /// Admits the client, where the service asks for that.
 const HANDSHAKE: Procedure = Procedure::new(PROGRAM, 3, 11);
+/// Blocks like [`BLOCK`] until a second such call has come. Its reply is empty if none has.
+const MEET: Procedure = Procedure::new(PROGRAM, 3, 12);
+const MET: &[u8] = b"both";
+
+/// How many calls of [`MEET`] have come.
+#[derive(Default)]
+struct Meeting(Mutex<usize>, Condvar);
+
+impl Meeting {
+    fn join(&self) -> bool {
+        let mut calls = self.0.lock();
+        *calls += 1;
+        self.1.notify_all();
+        !self.1.wait_while_for(&mut calls, |calls| *calls < 2, Duration::from_secs(30)).timed_out()
+    }
+}
 
 #[derive(Default)]
 struct TestService {
     ended: Arc<AtomicUsize>,
+    meeting: Arc<Meeting>,
     needs_handshake: bool,
     key: Option<HostKey>,
 }
@@ -46,6 +63,7 @@ struct TestService {
 struct TestSession {
     connection: Arc<server::Connection>,
     ended: Arc<AtomicUsize>,
+    meeting: Arc<Meeting>,
     programs: [Program; 2],
     is_background: AtomicBool,
     is_admitted: AtomicBool,
@@ -60,6 +78,7 @@ impl Service for TestService {
         Arc::new(TestSession {
             connection,
             ended,
+            meeting: Arc::clone(&self.meeting),
             programs,
             is_background: AtomicBool::new(false),
             is_admitted: AtomicBool::new(!self.needs_handshake),
@@ -136,6 +155,7 @@ impl Session for TestSession {
                 self.blocked.fetch_sub(1, Ordering::SeqCst);
                 Response::success(BytesMut::new())
             }
+            MEET => Response::success(if self.meeting.join() { MET.into() } else { BytesMut::new() }),
             _ => Response::ProcUnavail,
         }
     }
@@ -407,10 +427,9 @@ async fn the_ping_timeout_changes_on_a_connection_in_use() {
 #[tokio::test]
 async fn pings_keep_a_connection_with_a_long_call() {
     let running = start(server::Options::default());
-    let options =
-        client::ConnectOptions { ping_timeout: Duration::from_millis(100), ..client::ConnectOptions::default() };
+    let options = client::ConnectOptions { ping_timeout: Duration::from_secs(2), ..client::ConnectOptions::default() };
     let client = client_with(&running.endpoint, options).await;
-    client.sleep(500).await.unwrap();
+    client.sleep(5000).await.unwrap();
 }
 
 /// Runs `client` and a server on separate runtimes, so that blocking one does not block the other, as between hosts.
@@ -440,71 +459,64 @@ fn a_server_that_waits_for_its_disk_is_not_taken_for_dead() {
 
 #[test]
 fn an_answer_does_not_wait_for_the_calls_that_came_with_it() {
-    let (first, second) = beside_a_server(server::Options::default(), async |endpoint| {
+    let blocked = beside_a_server(server::Options { pulse: true, ..server::Options::default() }, async |endpoint| {
         let gathering = client::ConnectOptions { gather: true, ..client::ConnectOptions::default() };
-        let client = client_with(&endpoint, gathering).await;
+        let (other, client) = (client(&endpoint).await, client_with(&endpoint, gathering).await);
         // The server's runtime knows only after a moment that a new socket can be written to.
         client.call(ECHO, b"body").await.unwrap();
-        let begun = Instant::now();
-        let call = async |ms: u32| {
-            client.call(BLOCK, &ms.to_be_bytes()).await.unwrap();
-            begun.elapsed()
+        let first = async {
+            client.call(BLOCK, &1_u32.to_be_bytes()).await.unwrap();
+            other.call(MEET, b"").await.unwrap();
         };
-        tokio::join!(call(1), call(1000))
+        tokio::join!(first, client.call(MEET, b"")).1
     });
-    assert!(first * 2 < second, "answered after {first:?} and {second:?}");
-}
-
-/// How long a client waits for a reply while another client's calls block the server. `calls` holds their milliseconds.
-fn an_echo_beside(calls: &[u32]) -> Duration {
-    let options = server::Options { pulse: true, ..server::Options::default() };
-    beside_a_server(options, async |endpoint| {
-        let (blocking, other) = (client(&endpoint).await, client(&endpoint).await);
-        other.call(ECHO, b"body").await.unwrap();
-        let blocked = join_all(calls.iter().map(async |ms| blocking.call(BLOCK, &ms.to_be_bytes()).await));
-        let echo = async {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            let begun = Instant::now();
-            other.call(ECHO, b"body").await.unwrap();
-            begun.elapsed()
-        };
-        tokio::join!(echo, blocked).0
-    })
+    assert_eq!(blocked.unwrap(), MET);
 }
 
 #[test]
 fn calls_that_block_keep_no_other_client_waiting() {
-    for calls in [&[1, 1500][..], &[1500]] {
-        let waited = an_echo_beside(calls);
-        assert!(waited < Duration::from_millis(1000), "answered after {waited:?} beside calls of {calls:?} ms");
+    for calls in [&[BLOCK, MEET][..], &[MEET]] {
+        let options = server::Options { pulse: true, ..server::Options::default() };
+        let mut answers = beside_a_server(options, async |endpoint| {
+            let (blocking, other) = (client(&endpoint).await, client(&endpoint).await);
+            other.call(ECHO, b"body").await.unwrap();
+            let blocked = join_all(calls.iter().map(async |call| blocking.call(*call, &1_u32.to_be_bytes()).await));
+            let later = async {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                other.call(MEET, b"").await.unwrap();
+            };
+            tokio::join!(later, blocked).1
+        });
+        assert_eq!(answers.pop().unwrap().unwrap(), MET, "of {} calls", calls.len());
     }
 }
 
 /// Makes large background calls that each block a thread. `calls` holds their milliseconds.
-async fn block_in_the_background(client: &Client, calls: &[u32]) {
+async fn block_in_the_background(
+    client: &Client,
+    procedure: Procedure,
+    calls: &[u32],
+) -> Vec<Result<Bytes, CallError>> {
     client.call(STEP_BACK, b"").await.unwrap();
     // This client was a foreground client until now. Wait until it counts as idle.
     tokio::time::sleep(Duration::from_millis(50)).await;
     let body = |ms: &u32| [&ms.to_be_bytes()[..], &[0; 8 << 10]].concat();
-    join_all(calls.iter().map(async |ms| client.call(BLOCK, &body(ms)).await)).await;
+    join_all(calls.iter().map(async |ms| client.call(procedure, &body(ms)).await)).await
 }
 
 #[test]
 fn large_calls_in_the_background_are_performed_beside_each_other() {
-    let took = beside_a_server(server::Options::default(), async |endpoint| {
-        let client = client(&endpoint).await;
-        let begun = Instant::now();
-        block_in_the_background(&client, &[1000, 1000]).await;
-        begun.elapsed()
+    let answers = beside_a_server(server::Options::default(), async |endpoint| {
+        block_in_the_background(&client(&endpoint).await, MEET, &[0, 0]).await
     });
-    assert!(took < Duration::from_millis(1900), "two calls of 1 s took {took:?}");
+    assert_eq!(answers, [Ok(MET.into()), Ok(MET.into())]);
 }
 
 #[test]
 fn what_waits_beside_a_connection_keeps_no_turn() {
     let answer = beside_a_server(server::Options::default(), async |endpoint| {
         let client = client(&endpoint).await;
-        block_in_the_background(&client, &[0]).await;
+        block_in_the_background(&client, BLOCK, &[0]).await;
         let large = [0; 8 << 10];
         let waiting = join_all((0..100).map(|_| client.call(WAIT, &large)));
         assert!(tokio::time::timeout(Duration::from_millis(100), waiting).await.is_err());
@@ -522,7 +534,7 @@ fn a_session_ends_after_what_is_performed_beside_its_connection() {
     };
     ours.block_on(async {
         let client = client(&running.endpoint).await;
-        let blocked = block_in_the_background(&client, &[500, 500, 500]);
+        let blocked = block_in_the_background(&client, BLOCK, &[500, 500, 500]);
         assert!(tokio::time::timeout(Duration::from_millis(200), blocked).await.is_err());
         drop(client);
         eventually(|| running.ended.load(Ordering::SeqCst) == 1).await;
