@@ -333,9 +333,9 @@ async fn a_reader_gets_no_zeros_for_bytes_that_its_copy_has_missed() {
         let volume = Volume::new(2);
         let (mut reader, mut writer) = (volume.client(), volume.client());
         let file = writer.file("a").await;
-        let open = (file.0, reader.open(file.0, 2).await.unwrap());
         writer.write(file, 0, "first line, ").await.unwrap();
         writer.layer.quiesce().await;
+        let open = (file.0, reader.open(file.0, 2).await.unwrap());
         volume.clear_logs();
         reader.read(open).await.unwrap();
         let read_from = volume.kinds().iter().position(|kinds| kinds.contains(&"READ")).unwrap();
