@@ -125,13 +125,28 @@ impl Filling {
         }
         let whole = &**children.get(model);
         for path in path::paths(ctx, whole, gfid).await {
-            for (parent, name) in path::steps(ctx, whole, gfid, &path).await.ok().flatten().unwrap_or_default() {
-                if healer.heal_name(parent, &name).await.is_err() {
+            let steps = path::steps(ctx, whole, gfid, &path).await.ok().flatten().unwrap_or_default();
+            for (at, (parent, name)) in steps.iter().enumerate() {
+                // A heal locks the name, so all files below a directory would queue there.
+                if let Some((directory, _)) = steps.get(at + 1)
+                    && self.is_everywhere(*parent, name, *directory).await
+                {
+                    continue;
+                }
+                if healer.heal_name(*parent, name).await.is_err() {
                     break;
                 }
             }
         }
         self.copies.inodes.get(gfid).forget();
+    }
+
+    /// Whether the name leads to `gfid` on all children that are up.
+    async fn is_everywhere(&self, parent: Gfid, name: &Bytes, gfid: Gfid) -> bool {
+        let (children, up) = (&self.copies.children, self.copies.children.up());
+        let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
+        let replies = typed(children.broadcast(&root(), up, &lookup.into()).await);
+        replies.select(|_, reply| matches!(reply, Some(Ok(found)) if found.stat.gfid == gfid)) == up
     }
 }
 

@@ -1,10 +1,16 @@
 //! POSIX locks on several children. `mortar_volume` tests how they outlive children that go and come back.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
 use mortar_fakes::Fault;
+use mortar_set::SetLayer as _;
 use mortar_types::fop::{Flock, Lk, LockCmd, LockType};
 use mortar_types::{Errno, Fd, FopKind, Gfid, LkOwner};
+use parking_lot::Mutex;
 
 use super::{Client, Volume};
+use crate::HealHook;
 
 async fn lock(client: &Client, file: (Gfid, Fd), kind: LockType) -> Result<(), Errno> {
     lock_range(client, file, LockCmd::Set, kind, (0, 0)).await
@@ -138,4 +144,34 @@ async fn a_failed_request_leaves_the_locks_that_its_owner_had() {
             assert_eq!(lock_range(&two, other, LockCmd::Set, Read, (10, 10)).await.is_ok(), had == Read);
         }
     }
+}
+
+/// Notes the names that it is asked to heal.
+#[derive(Default)]
+struct AskedNames(Mutex<Vec<Bytes>>);
+
+#[async_trait::async_trait]
+impl HealHook for AskedNames {
+    fn suspect(&self, _gfid: Gfid, _parent: Gfid, _name: &Bytes) {}
+
+    async fn heal_name(&self, _parent: Gfid, name: &Bytes) -> Result<(), Errno> {
+        self.0.lock().push(name.clone());
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_heals_only_the_names_that_a_new_brick_lacks() {
+    let volume = Volume::new(3);
+    volume.bricks[2].exchange();
+    let (client, asked) = (volume.client(), Arc::new(AskedNames::default()));
+    let there = client.mkdir(Gfid::ROOT, "there").await.unwrap();
+    client.layer.quiesce().await;
+    volume.bricks[2].set_up(false);
+    let file = client.create(client.mkdir(there, "missing").await.unwrap(), "f").await.unwrap();
+    client.layer.quiesce().await;
+    volume.bricks[2].set_up(true);
+    client.layer.set_heal_hook(Arc::clone(&asked) as Arc<dyn HealHook>);
+    lock(&client, (file.stat.gfid, file.fd), LockType::Write).await.unwrap();
+    assert_eq!(*asked.0.lock(), ["missing", "f"]);
 }
