@@ -130,6 +130,9 @@ pub struct EarlierUse {
     /// It was taken out of a replica set that went on without it. False from older programs.
     #[serde(default)]
     pub has_left: bool,
+    /// As in [`Testimony`].
+    #[serde(default)]
+    pub ages: Option<Record>,
     /// It has last served as an arbiter. False for bricks of GlusterFS and of older programs.
     #[serde(default)]
     pub was_arbiter: bool,
@@ -154,8 +157,9 @@ pub enum Misfit {
 /// Checks the bricks of a new volume with sets of `group` bricks. `has_arbiters`: the last one of each is an arbiter.
 pub fn misfit(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option<Misfit> {
     let is_arbiter = |at: usize| has_arbiters && at % group == group - 1;
-    if let Some(at) = (0..bricks.len()).find(|at| bricks[*at].was_arbiter && bricks[*at].has_files && !is_arbiter(*at))
-    {
+    let is_alone = |at: usize| set_of(bricks, group, at).filter(|brick| brick.has_files).count() == 1;
+    let counts_as_data = |at: &usize| bricks[*at].has_files && (!is_arbiter(*at) || is_alone(*at));
+    if let Some(at) = (0..bricks.len()).filter(|at| bricks[*at].was_arbiter).find(counts_as_data) {
         return Some(Misfit::WasArbiter(at));
     }
     for (number, set) in bricks.chunks(group).enumerate().filter(|_| has_arbiters) {
@@ -195,12 +199,22 @@ pub fn misfit(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option
 }
 
 /// Finds a brick that has left its replica set, and would be a copy of a used one or return to `volume`. No mark accuses
-/// it of what it has missed.
+/// it of what it has missed. One that could not be told of its replacement, or was restored, is older than its copies
+/// remember.
 pub fn outdated(bricks: &[EarlierUse], group: usize, volume: Uuid) -> Option<usize> {
-    (0..bricks.len()).filter(|at| bricks[*at].has_left).find(|at| {
-        let used = bricks[at - at % group..].iter().take(group).filter(|brick| brick.volume.is_some());
-        bricks[*at].volume == Some(volume) || used.count() > 1
+    (0..bricks.len()).find(|at| {
+        let (brick, set) = (&bricks[*at], set_of(bricks, group, *at));
+        let is_set_back = brick.ages.as_ref().is_some_and(|own| {
+            let mut records = set.clone().filter_map(|other| other.ages.as_ref());
+            records.any(|theirs| theirs.volume == own.volume && theirs.remembers(&own.brick) > own.age)
+        });
+        let has_copies = set.filter(|other| other.volume.is_some()).count() > 1;
+        is_set_back || brick.has_left && (brick.volume == Some(volume) || has_copies)
     })
+}
+
+fn set_of(bricks: &[EarlierUse], group: usize, at: usize) -> impl Iterator<Item = &EarlierUse> + Clone {
+    bricks[at - at % group..].iter().take(group)
 }
 
 /// Whether `brick` is new in a `set` whose other bricks have files. Unless they accuse it, it passes for a good copy.
@@ -333,6 +347,17 @@ mod tests {
     }
 
     #[test]
+    fn a_brick_that_is_older_than_its_copy_remembers_is_outdated() {
+        let mut good = Record::new(Uuid::nil(), "0");
+        good.hear("1", 7);
+        for (age, found) in [(7, None), (6, Some(1))] {
+            let records = [good.clone(), Record { age, ..Record::new(Uuid::nil(), "1") }];
+            let pair = records.map(|record| EarlierUse { ages: Some(record), ..EarlierUse::default() });
+            assert_eq!(outdated(&pair, 2, Uuid::max()), found);
+        }
+    }
+
+    #[test]
     fn bricks_that_wait_for_a_heal_are_told_apart_by_their_ranges() {
         let brick = |(file, start)| EarlierUse {
             volume: Some(Uuid::nil()),
@@ -352,6 +377,8 @@ mod tests {
         let arbiter = EarlierUse { was_arbiter: true, has_files: true, ..EarlierUse::default() };
         assert_eq!(misfit(&[arbiter.clone(), EarlierUse::default()], 2, false), Some(Misfit::WasArbiter(0)));
         assert_eq!(misfit(std::slice::from_ref(&arbiter), 1, false), Some(Misfit::WasArbiter(0)));
+        let new = EarlierUse::default;
+        assert_eq!(misfit(&[new(), new(), arbiter.clone()], 3, true), Some(Misfit::WasArbiter(2)));
         assert_eq!(misfit(&[EarlierUse { has_files: false, ..arbiter }], 1, false), None);
     }
 }

@@ -308,6 +308,23 @@ fn a_set_that_is_added_again_keeps_its_pending_heals() {
 }
 
 #[test]
+fn a_brick_that_was_replaced_while_it_was_away_is_no_copy_any_more() {
+    run("a_brick_that_was_replaced_while_it_was_away_is_no_copy_any_more", || {
+        let lab = started("replica 2 @a @b")?;
+        in_fresh_mount(&lab, "echo old | tee kept removed")?;
+        stop_brick(&lab, "a")?;
+        lab.host("gfs1").ok("mv /srv/gfs/a /srv/gfs/away")?;
+        volume(&lab, "replace-brick imap0 @a @c commit force")?;
+        in_fresh_mount(&lab, "echo new > kept && rm removed")?;
+        cluster::healed(&lab, PATIENCE)?;
+        volume(&lab, "stop imap0")?;
+        volume(&lab, "delete imap0")?;
+        refused(volume(&lab, "create imap0 replica 2 @away @b force"), "away has left its replica set")?;
+        volume(&lab, "create imap0 replica 2 @c @b force").map(drop)
+    });
+}
+
+#[test]
 fn a_stale_copy_does_not_become_a_subvolume() {
     run("a_stale_copy_does_not_become_a_subvolume", || {
         let lab = started("replica 2 @a @b")?;

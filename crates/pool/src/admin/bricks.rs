@@ -237,7 +237,8 @@ async fn can_be_emptied(mortard: &Mortard, state: &PoolConfig, volume: &str, bri
             let error = Error::new(
                 ErrorKind::Conflict,
                 format!("Found stopped brick {named}. Use force option to remove the offline brick"),
-            );
+            )
+            .with_hint("'force' drops the files that are on these bricks. 'volume start VOLUME force' starts a brick.");
             return Err(Failed { owner, host: brick.host.clone(), error }.named(node, state, "Pre Validation"));
         }
     }

@@ -71,8 +71,8 @@ pub(super) async fn check_places(
     let group = layout.set_len();
     let name = |at: usize| format!("{}:{}", bricks[at].host, bricks[at].path);
     if let Some(at) = outdated(&uses, group, volume) {
-        let what = "has left its replica set and is outdated: removed files would come back. Put an empty directory \
-                    in its place.";
+        let what = "has left its replica set, or was restored from a backup, and is outdated: removed files would come \
+                    back. Put an empty directory in its place.";
         return Err(Error::new(ErrorKind::Conflict, format!("{} {what}", name(at))));
     }
     let what = match misfit(&uses, group, matches!(layout, VolumeLayout::Replicate { arbiter: 1.., .. })) {
@@ -97,7 +97,7 @@ pub(super) async fn check_places(
             return Err(Error::new(ErrorKind::Conflict, format!("{} and {} {what}", name(one), name(other))));
         }
         Some(Misfit::WasArbiter(at)) => {
-            format!("{} holds an arbiter's empty files, and would serve them as data", name(at))
+            format!("{} holds an arbiter's empty files, which would be taken for data", name(at))
         }
     };
     let advice = "Give the counts and the order of bricks that the earlier volume had, or remove the directory of a brick \

@@ -110,6 +110,7 @@ pub(crate) fn earlier_use(brick: &Path) -> io::Result<EarlierUse> {
         has_contents: sample.iter().any(|(_, stat)| stat.is_file() && stat.len() > 0),
         has_pending_heals: volume.is_some() && indexed(brick)?.next().is_some(),
         has_left: volume.is_some() && brick.join(super::LEFT).exists(),
+        ages: ages(brick),
         was_arbiter: volume.is_some() && brick.join(super::ARBITER).exists(),
         // A thin image may have no piece but its first.
         is_sharded: pieces.any(|piece| piece.file_name() != ".remove_me")

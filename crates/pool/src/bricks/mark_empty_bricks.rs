@@ -84,11 +84,12 @@ pub(crate) async fn accuse(
         return Err(Error::new(
             ErrorKind::Unreachable,
             format!(
-                "The bricks of volume {} that hold the data could not be marked as the only good ones.",
+                "The bricks of volume {} that hold the data could not be marked as the only good ones. Bring \
+                 them online, and repeat the command.",
                 volume.name
             ),
         )
-        .with_hint("See 'volume status'; all bricks must be online."));
+        .with_hint("'volume status' shows which bricks are down."));
     }
     Ok(marked.iter().map(|witness| witness.brick).collect())
 }
