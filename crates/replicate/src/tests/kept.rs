@@ -97,6 +97,21 @@ async fn clients_that_rename_across_each_other_do_not_deadlock() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_abandoned_create_leaves_no_file_open() {
+    cov_mark::check!(file_of_a_lost_caller_is_closed);
+    let volume = Volume::new(2);
+    let client = volume.client();
+    client.look_at(Gfid::ROOT).await;
+    for brick in &volume.bricks {
+        brick.set_delay(|| Duration::from_millis(5));
+    }
+    assert!(tokio::time::timeout(Duration::from_millis(7), client.create(Gfid::ROOT, "a")).await.is_err());
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let gfid = client.lookup(Gfid::ROOT, "a").await.unwrap().stat.gfid;
+    assert!(volume.bricks.iter().all(|brick| brick.open_count(gfid) == 0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_abandoned_change_is_finished_and_its_locks_go() {
     let volume = Volume::new(2);
     let client = volume.client();

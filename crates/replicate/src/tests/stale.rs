@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
+use crate::HealHook;
 use mortar_fakes::Fault;
 use mortar_set::SetLayer as _;
 
@@ -922,4 +923,57 @@ async fn a_lookup_waits_for_the_heal_of_a_half_made_rename_beside_a_stale_copy()
     volume.bricks[0].set_up(true);
     let failure = volume.client().lookup(Gfid::ROOT, "f").await.unwrap_err();
     assert_eq!((failure.errno, failure.lacks_a_copy()), (Errno::EIO, true));
+}
+
+/// Takes back all accusations on a directory.
+struct Reconciler(Vec<Arc<Brick>>);
+
+#[async_trait::async_trait]
+impl HealHook for Reconciler {
+    fn suspect(&self, _gfid: Gfid, _parent: Gfid, _name: &Bytes) {}
+
+    async fn heal_directory(&self, gfid: Gfid) -> bool {
+        for brick in &self.0 {
+            PENDING[..self.0.len()].iter().for_each(|mark| brick.plant_xattr(gfid, mark, vec![0; 12]));
+        }
+        true
+    }
+}
+
+/// A new client of a volume with the file `a` and the directory `d`, in whose root each copy accuses the next.
+async fn with_accusations_in_a_ring(copies: usize) -> (Volume, Client) {
+    let volume = Volume::new(copies);
+    let first = volume.client();
+    first.file("a").await;
+    first.mkdir(Gfid::ROOT, "d").await.unwrap();
+    first.layer.quiesce().await;
+    for (at, brick) in volume.bricks.iter().enumerate() {
+        brick.plant_xattr(Gfid::ROOT, PENDING[(at + 1) % copies], vec![0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
+    }
+    let client = volume.client();
+    client.layer.set_heal_hook(Arc::new(Reconciler(volume.bricks.clone())));
+    (volume, client)
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_rename_of_a_file_waits_for_the_heal_of_its_directory() {
+    cov_mark::check!(refused_change_waits_for_a_heal);
+    let (volume, client) = with_accusations_in_a_ring(3).await;
+    client.lookup(Gfid::ROOT, "a").await.unwrap();
+    client.rename((Gfid::ROOT, "a"), (Gfid::ROOT, "b")).await.unwrap();
+    assert!(volume.bricks.iter().all(|brick| brick.at(&["a"]).is_none() && brick.at(&["b"]).is_some()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_rename_or_removal_of_a_directory_waits_for_the_heal_of_its_parent() {
+    for (copies, is_removed) in [(2, false), (2, true), (3, false), (3, true)] {
+        let (volume, client) = with_accusations_in_a_ring(copies).await;
+        client.lookup(Gfid::ROOT, "d").await.unwrap();
+        if is_removed {
+            client.fop(Rmdir { parent: Gfid::ROOT, flags: 0, name: "d".into(), xdata: None }).await.unwrap();
+        } else {
+            client.rename((Gfid::ROOT, "d"), (Gfid::ROOT, "e")).await.unwrap();
+        }
+        assert!(volume.bricks.iter().all(|brick| brick.at(&["d"]).is_none()), "of {copies} copies");
+    }
 }

@@ -71,12 +71,6 @@ fn a_sync_fails_if_no_copy_could_be_accused_of_a_loss() {
 }
 
 #[test]
-fn a_rename_waits_for_the_heal_of_two_copies() {
-    cov_mark::check!(refused_change_waits_for_a_heal);
-    check_like(25_700, [1001]);
-}
-
-#[test]
 fn a_fenced_copy_of_a_removed_file_is_not_read() {
     check([896]);
 }
@@ -86,9 +80,9 @@ fn a_name_that_was_made_is_not_reported_as_refused() {
     check([1518]);
 }
 
+/// `mortar_replicate` tests the lost caller without a seed.
 #[test]
-fn a_file_is_closed_although_its_caller_or_its_layer_is_gone() {
-    cov_mark::check!(file_of_a_lost_caller_is_closed);
+fn no_file_stays_open_when_its_caller_or_its_layer_is_gone() {
     check([3253, 13_930]);
 }
 
@@ -418,7 +412,7 @@ fn a_write_follows_a_file_whose_move_one_brick_has_missed() {
 #[test]
 fn a_rename_does_not_build_on_one_that_a_heal_may_take_back() {
     cov_mark::check!(rename_waits_for_the_end_of_an_earlier_one);
-    check_like(16_022_370, [349, 16_022_370]);
+    check_like(16_022_370, [175, 16_022_370]);
 }
 
 #[test]

@@ -103,7 +103,7 @@ fn a_repeat_leaves_a_healed_copy_out() {
 #[test]
 fn a_missed_rename_is_recorded_in_both_directories() {
     cov_mark::check!(missed_change_of_names_cannot_be_recorded);
-    for seed in [127, 139] {
+    for seed in [230, 237] {
         check_unlisted(Scenario::Replicate3, Rule::Maildir, seed);
     }
 }

@@ -197,7 +197,7 @@ impl NameChanges {
     async fn plan_and_begin(&self, ctx: &Context, request: &Request) -> Outcome<(NamesInOrder, LockedNames)> {
         let mut plans = 1;
         loop {
-            let turn = self.take_turn(ctx, request).await?;
+            let turn = self.take_turn_patiently(ctx, request).await?;
             let begun = self.begin_patiently(ctx, request, &turn).await?;
             // A victim that is gone is doubted, and so has caused dirty marks.
             let may_be_outdated = !begun.marked.is_empty() && !turn.plan.victims.is_empty() && plans < PLANS_MAX;
@@ -208,6 +208,24 @@ impl NameChanges {
             self.marks.lower(&turn.plan, begun.dirty_marks()).await;
             plans += 1;
         }
+    }
+
+    /// The plan looks up the directory that the change would remove. While each copy of its parent has missed names,
+    /// that takes a heal, as in [`Self::begin_patiently`].
+    async fn take_turn_patiently(&self, ctx: &Context, request: &Request) -> Outcome<NamesInOrder> {
+        let failure = match self.take_turn(ctx, request).await {
+            Err(failure) if failure.errno == Errno::EIO && !ctx.pid.is_internal() => failure,
+            outcome => return outcome,
+        };
+        if is_led(request) {
+            return Err(Errno::ENOTCONN.into());
+        }
+        let (made, removed) = request.made_and_removed();
+        let Some((parent, _)) = made.or(removed) else { return Err(failure) };
+        if !self.reader.copies.healer.heal_directory(parent).await {
+            return Err(failure);
+        }
+        Box::pin(self.take_turn(ctx, request)).await
     }
 
     /// Repeats [`Self::begin`] after a lost brick, and once after a heal.
