@@ -156,8 +156,8 @@ impl Reader {
         // A copy that is good enough to list a directory is also believed when it says that a name is absent.
         let decides_absence = matches!(request, Request::Lookup(_));
         let mut untried = known.readable.both();
-        if untried.is_empty() && known.kind == FileType::Directory && !known.readable.informed.is_empty() {
-            // The names and the attributes are right on different copies, as when only the arbiter has missed no name.
+        if untried.is_empty() && known.kind == FileType::Directory {
+            // The copies with the right attributes lack names, as before a merge or when only the arbiter has missed none.
             untried = if decides_absence { known.readable.informed } else { known.readable.metadata };
         }
         if untried.is_empty() {

@@ -977,3 +977,11 @@ async fn the_rename_or_removal_of_a_directory_waits_for_the_heal_of_its_parent()
         assert!(volume.bricks.iter().all(|brick| brick.at(&["d"]).is_none()), "of {copies} copies");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_xattrs_of_a_directory_can_be_read_while_each_copy_lacks_names() {
+    let (_volume, client) = with_accusations_in_a_ring(2).await;
+    client.setxattr(Gfid::ROOT, "user.a").await.unwrap();
+    let read = client.fop(Getxattr { gfid: Gfid::ROOT, name: Some("user.a".into()), xdata: None }).await.unwrap();
+    assert!(read.dict.is_some_and(|dict| dict.contains("user.a")));
+}
