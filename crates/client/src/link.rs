@@ -71,7 +71,12 @@ pub(super) struct Link {
 
 /// Whether the error may mean that only the inode's owner may make the request.
 const fn is_for_owner(request: &Request, errno: Errno) -> bool {
-    matches!((request, errno), (_, Errno::EACCES) | (Request::Setattr(_) | Request::Fsetattr(_), Errno::EPERM))
+    let sets_attributes = matches!(request, Request::Setattr(_) | Request::Fsetattr(_)) || changes_xattrs(request);
+    matches!((errno, sets_attributes), (Errno::EACCES, _) | (Errno::EPERM, true))
+}
+
+const fn changes_xattrs(request: &Request) -> bool {
+    matches!(request, Request::Setxattr(_) | Request::Fsetxattr(_) | Request::Removexattr(_) | Request::Fremovexattr(_))
 }
 
 impl Link {
@@ -124,7 +129,8 @@ impl Link {
     }
 
     /// Repeats a step of the client's own as the owner of its file or directory, because the brick squashes root. Such steps
-    /// open files again, look names up and clear set-id bits, for users whose rights have been checked. `None` if there is no other owner.
+    /// open files again, look names up, clear set-id bits and repeat changes at the target of a move, for
+    /// users whose rights have been checked. `None` if there is no other owner.
     async fn call_as_owner(&self, ctx: &Context, request: &Request) -> Option<Outcome<Reply>> {
         let gfid = match (request, request.made_and_removed()) {
             (Request::Lookup(lookup), _) if !lookup.name.is_empty() => lookup.parent,
@@ -137,7 +143,9 @@ impl Link {
             _ => return None,
         };
         let mut request = request.clone();
-        if matches!(request, Request::Open(_) | Request::Opendir(_) | Request::Lookup(_) | Request::Truncate(_)) {
+        if matches!(request, Request::Open(_) | Request::Opendir(_) | Request::Lookup(_) | Request::Truncate(_))
+            || changes_xattrs(&request)
+        {
             request.xdata_mut().get_or_insert_default().set(keys::OVERRIDES_MODE, Value::Uint(1));
         }
         Some(self.call_as(&Context { uid: stat.uid, gid: stat.gid, ..ctx.clone() }, &request).await)

@@ -33,7 +33,7 @@ use mortar_api::rebalance::SkipReason;
 use mortar_distribute::Distribute;
 use mortar_types::fop::Unlink;
 use mortar_types::{
-    Context, Dict, Errno, Fop, FopKind, Fops, Gfid, LkOwner, Moment, Outcome, Pid, SubvolId, SubvolMap,
+    Context, Dict, Errno, Fop, FopKind, Fops, Gfid, Iatt, LkOwner, Moment, Outcome, Pid, SubvolId, SubvolMap,
 };
 use mortar_volume::graph::Graph;
 
@@ -215,6 +215,11 @@ impl Mover {
     pub(crate) async fn must<F: Fop>(&self, at: &Subvolume, request: F) -> Result<F::Reply, Error> {
         let failed = |errno| Error::Fop { subvolume: at.name().to_owned(), kind: F::KIND, errno };
         at.fops.fop(&self.ctx, request).await.map_err(|failure| failed(failure.errno))
+    }
+
+    /// A mover whose new inodes get the owner in `stat`.
+    pub(crate) fn as_owner_of(&self, stat: &Iatt) -> Self {
+        Self { ctx: Context { uid: stat.uid, gid: stat.gid, ..self.ctx.clone() } }
     }
 
     /// As [`Self::must`]. `None` when the inode or name does not exist.

@@ -249,7 +249,8 @@ impl<'a> Move<'a> {
         self.set_xattrs(self.source(), pointer(self.target(), mode)).await
     }
 
-    /// Makes an empty link file at the target that points to the source.
+    /// Makes an empty link file at the target that points to the source. It gets the file's owner, as whom a squashed
+    /// client repeats its changes there.
     async fn make(&mut self, look: &FileState) -> Result<(), Error> {
         let file = self.file();
         let mut xdata = internal()
@@ -262,7 +263,7 @@ impl<'a> Move<'a> {
         let (parent, name) = (file.parent, file.name.clone());
         let request =
             Create { parent, flags, mode: linkto::MODE, umask: 0, name, along: Along::NOTHING, xdata: Some(xdata) };
-        match self.mover.must(self.target(), request).await {
+        match self.mover.as_owner_of(&look.stat).must(self.target(), request).await {
             Ok(reply) => {
                 self.fd = reply.fd;
                 self.made = true;
@@ -289,6 +290,10 @@ impl<'a> Move<'a> {
             self.set_mode(target, linkto::MODE).await?;
         } else if !there.is_link() {
             return Err(Error::TwoFiles { subvolume: subvolume() });
+        }
+        if (there.stat.uid, there.stat.gid) != (look.stat.uid, look.stat.gid) {
+            let (gfid, valid) = (self.file().gfid, setattr_valid::UID | setattr_valid::GID);
+            mover.must(target, Setattr { gfid, stat: look.stat, valid, xdata: None }).await?;
         }
         if there.stat.nlink > 1 {
             self.forget_other_names(there.stat.nlink).await?;

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use mortar_api::rebalance::SkipReason;
 use mortar_types::fop::{Mknod, Readlink, Setxattr, Symlink, Unlink};
-use mortar_types::{Context, Dict, Errno, FileType, FopKind, Iatt, Value, keys};
+use mortar_types::{Dict, Errno, FileType, FopKind, Iatt, Value, keys};
 
 use super::look::FileState;
 use super::own_requests::{internal, only_if_link};
@@ -98,7 +98,7 @@ async fn make(
         xdata.set(keys::XATTR_MDATA, mdata.clone());
     }
     look.xattrs.iter().for_each(|(key, value)| xdata.set(key.clone(), Value::Ptr(value.clone())));
-    let owner = Mover { ctx: Context { uid: look.stat.uid, gid: look.stat.gid, ..mover.ctx.clone() } };
+    let owner = mover.as_owner_of(&look.stat);
     let (parent, name, xdata) = (file.parent, file.name.clone(), Some(xdata));
     if look.stat.file_type() == Some(FileType::Symlink) {
         let request = Readlink { gfid: file.gfid, size: 4096, xdata: None };

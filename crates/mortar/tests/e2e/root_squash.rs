@@ -8,6 +8,7 @@ use mortar_testkit::wait;
 
 use crate::cluster::{self, SPOOL, must};
 use crate::script::Script;
+use crate::steps;
 
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -76,4 +77,36 @@ fn private_files() -> Result<()> {
         ensure!(!done.status.success(), "root may {forbidden}");
     }
     Ok(())
+}
+
+/// Changes large private files in every way until the event.
+const CHANGER: &str = "
+import os, sys
+home, event = sys.argv[1:]
+os.setgid(1000); os.setuid(1000); os.chdir(home)
+files = [os.open(f'f{n}', os.O_RDWR | os.O_CREAT, 0o600) for n in range(8)]
+for file in files:
+    os.write(file, b'x' * (16 << 20)); os.fsync(file)
+print('filled', flush=True)
+while not os.path.exists(event):
+    for n, file in enumerate(files):
+        os.setxattr(file, 'user.a', b'1'); os.removexattr(file, 'user.a'); os.fchmod(file, 0o640)
+        os.truncate(f'f{n}', 16 << 20); os.utime(file); os.fsync(file)
+";
+
+#[test]
+fn a_user_changes_files_that_move_on_a_volume_that_squashes_root() {
+    steps::run("a_user_changes_files_that_move_on_a_volume_that_squashes_root", || {
+        let lab = steps::started("@a @b")?;
+        let (home, event) = (format!("{SPOOL}/home"), format!("{}/event", lab.dir().display()));
+        cluster::mount_at(&lab, "kolab", SPOOL)?;
+        lab.host("kolab").ok(&format!("install -d -m 700 -o 1000 -g 1000 {home}"))?;
+        steps::volume(&lab, "set imap0 server.root-squash on")?;
+        let user = Script::start(&lab, "kolab", "user", CHANGER, &format!("{home} {event}"))?;
+        ensure!(wait::until(LIMIT, || user.output().contains("filled")), "{}", user.output());
+        steps::volume(&lab, "remove-brick imap0 @b start")?;
+        steps::soon(lab.host("gfs1"), "gluster volume remove-brick imap0 gfs1:/srv/gfs/b status | grep completed")?;
+        std::fs::write(&event, "")?;
+        user.finish(LIMIT).map(drop)
+    });
 }
