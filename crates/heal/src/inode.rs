@@ -11,6 +11,7 @@ use crate::entry::{self, Scope};
 use crate::error::SplitBrain;
 use crate::healable::SweepKind;
 use crate::look::CopyStates;
+use crate::parking;
 use crate::progress::Job;
 use crate::resolve::sharded;
 use crate::set::{ReplicaSet, Session};
@@ -41,6 +42,10 @@ pub(super) async fn heal_found(
 /// bring the name back.
 async fn bring_name(set: &ReplicaSet, gfid: Gfid, missing: ChildSet) -> bool {
     let session = Session::new(set);
+    // No heal of the root makes this name, and the parking directories are tidied only once the index is empty.
+    if gfid == set.parking_gfid() {
+        return parking::level(&session).await.is_ok();
+    }
     for witness in session.there.minus(missing).iter() {
         // A failure here shows again when the directory is healed, and is reported then.
         let Ok(Some((parent, name))) = session.place(witness, gfid).await else { return false };

@@ -29,7 +29,7 @@ pub(crate) async fn empty(set: &ReplicaSet) -> Result<(), Error> {
 
 /// Makes the parking directory on all children if one has it, so that a comparison of the bricks finds them equal. It
 /// is never removed, because another healer may be about to use it.
-async fn level(session: &Session<'_>) -> Result<(), Error> {
+pub(crate) async fn level(session: &Session<'_>) -> Result<(), Error> {
     let mut without = Vec::new();
     for child in session.there.iter() {
         if session.exists(child, session.set.parking_gfid()).await?.is_none() {

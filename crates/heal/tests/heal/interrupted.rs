@@ -379,3 +379,21 @@ async fn cross_heals(make: impl AsyncFn(&Files<'_>), missed: u32) {
         assert!(places[0] == places[1] && places[0].contains(&true), "after {fops} requests: {places:?}");
     }
 }
+
+/// A brick that starts after a crash marks the directories that it has changed last, and a new brick lacks this one.
+#[tokio::test]
+async fn a_dirty_parking_directory_that_one_brick_lacks_leaves_the_index() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    let (set, brick) = (cluster.set(), &*cluster.healer[0]);
+    let (ctx, gfid) = (Context::internal(Pid::SELF_HEAL_DAEMON), set.parking_gfid());
+    let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
+    let mkdir = Mkdir { parent: Gfid::ROOT, mode: 0o755, umask: 0, name: set.parking_name(), xdata };
+    Fops::call(brick, &ctx, mkdir.into()).await.unwrap();
+    let dict = Some(set.keys.xattrop(&SubvolMap::filled(2, Changelog::CLEAN), Changelog::in_slot(Slot::Data, 1)));
+    Fops::call(brick, &ctx, Xattrop { gfid, op: XattropOp::AddArray, dict, xdata: None }.into()).await.unwrap();
+    heal(&cluster).await;
+    assert_healed(&cluster);
+}
