@@ -96,17 +96,22 @@ while not os.path.exists(event):
 
 #[test]
 fn a_user_changes_files_that_move_on_a_volume_that_squashes_root() {
-    steps::run("a_user_changes_files_that_move_on_a_volume_that_squashes_root", || {
-        let lab = steps::started("@a @b")?;
-        let (home, event) = (format!("{SPOOL}/home"), format!("{}/event", lab.dir().display()));
-        cluster::mount_at(&lab, "kolab", SPOOL)?;
-        lab.host("kolab").ok(&format!("install -d -m 700 -o 1000 -g 1000 {home}"))?;
-        steps::volume(&lab, "set imap0 server.root-squash on")?;
-        let user = Script::start(&lab, "kolab", "user", CHANGER, &format!("{home} {event}"))?;
-        ensure!(wait::until(LIMIT, || user.output().contains("filled")), "{}", user.output());
-        steps::volume(&lab, "remove-brick imap0 @b start")?;
-        steps::soon(lab.host("gfs1"), "gluster volume remove-brick imap0 gfs1:/srv/gfs/b status | grep completed")?;
-        std::fs::write(&event, "")?;
-        user.finish(LIMIT).map(drop)
-    });
+    let wanted = [&needs::LAB[..], &[Need::Program("python3", "python3")]].concat();
+    if needs::met("a_user_changes_files_that_move_on_a_volume_that_squashes_root", &wanted) {
+        must(moving_files());
+    }
+}
+
+fn moving_files() -> Result<()> {
+    let lab = steps::started("@a @b")?;
+    let (home, event) = (format!("{SPOOL}/home"), format!("{}/event", lab.dir().display()));
+    cluster::mount_at(&lab, "kolab", SPOOL)?;
+    lab.host("kolab").ok(&format!("install -d -m 700 -o 1000 -g 1000 {home}"))?;
+    steps::volume(&lab, "set imap0 server.root-squash on")?;
+    let user = Script::start(&lab, "kolab", "user", CHANGER, &format!("{home} {event}"))?;
+    ensure!(wait::until(LIMIT, || user.output().contains("filled")), "{}", user.output());
+    steps::volume(&lab, "remove-brick imap0 @b start")?;
+    steps::soon(lab.host("gfs1"), "gluster volume remove-brick imap0 gfs1:/srv/gfs/b status | grep completed")?;
+    std::fs::write(&event, "")?;
+    user.finish(LIMIT).map(drop)
 }
