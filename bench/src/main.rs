@@ -10,8 +10,10 @@ mod beside;
 mod foreground;
 mod growth;
 mod heal;
+mod link;
 mod many;
 mod peers;
+mod programs;
 mod rebalance;
 mod report;
 mod system;
@@ -59,6 +61,8 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Compare real programs only: their time, messages, round trips and processor time
+    Programs(programs::ProgramOptions),
     /// Do one operation in a folder and print its rate (run by the harness inside the client host)
     #[command(hide = true)]
     Work { operation: String, folder: PathBuf, files: usize },
@@ -98,8 +102,9 @@ enum Command {
 }
 
 impl Command {
-    fn run(self, systems: &[System], mortar: &Path, own: &Path) -> Result<()> {
+    fn run(self, systems: &[System], (mortar, baseline): (&Path, Option<&Path>), own: &Path) -> Result<()> {
         match self {
+            Self::Programs(options) => programs::compare(&options, systems, mortar, baseline)?,
             Self::Work { operation, folder, files } => println!("{}", work::run(&operation, &folder, files)?),
             Self::Hold { system } => Running::start(system, mortar)?.hold()?,
             Self::Rebalance(options) => rebalance::run(&options, systems, mortar, own)?,
@@ -126,11 +131,16 @@ fn main() -> Result<()> {
     let own = std::env::current_exe()?;
     let mortar = args.mortar.clone().unwrap_or_else(|| own.with_file_name("mortar"));
     if let Some(command) = args.command {
-        ensure!(args.baseline.is_none(), "--baseline works only with the table of operations, not with a command");
-        return command.run(&args.systems, &mortar, &own);
+        let takes_baseline = matches!(command, Command::Programs(_));
+        ensure!(args.baseline.is_none() || takes_baseline, "--baseline works with no other command than programs");
+        return command.run(&args.systems, (&mortar, args.baseline.as_deref()), &own);
     }
     let unknown = args.only.iter().find(|name| !work::OPERATIONS.contains(&name.as_str()));
     ensure!(unknown.is_none(), "no operation {unknown:?}; there are {:?}", work::OPERATIONS);
+    if args.only.is_empty() && !args.wait {
+        let options = programs::ProgramOptions::all(args.rounds);
+        programs::compare(&options, &args.systems, &mortar, args.baseline.as_deref())?;
+    }
     let start = |system: &System| Running::start(*system, &mortar).with_context(|| system.name().to_owned());
     let mut running = args.systems.iter().map(start).collect::<Result<Vec<_>>>()?;
     if let Some(baseline) = &args.baseline {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use anyhow::{Result, bail};
 use mortar_testkit::lab::Host;
 
 /// The unit of the times in `/proc/PID/stat`.
@@ -32,6 +33,14 @@ impl Usage {
     pub(crate) fn sum(all: impl IntoIterator<Item = Self>) -> Self {
         all.into_iter().fold(Self::default(), |sum, one| Self { kib: sum.kib + one.kib, busy: sum.busy + one.busy })
     }
+}
+
+/// The processor time that the whole machine has used since its start.
+pub(crate) fn of_machine() -> Result<Duration> {
+    let stat = fs::read_to_string("/proc/stat")?;
+    let ticks: Vec<u32> = stat.split_whitespace().skip(1).map_while(|ticks| ticks.parse().ok()).collect();
+    let [user, nice, system, _idle, _waiting, irq, softirq, ..] = ticks[..] else { bail!("/proc/stat has no times") };
+    Ok(TICK * (user + nice + system + irq + softirq))
 }
 
 /// The use of each process of the host whose command line `is_wanted`.

@@ -6,10 +6,12 @@
 
 #[cfg(test)]
 mod arrows;
+pub mod cyrus;
 pub mod lab;
 pub mod loop_disk;
 #[cfg(test)]
 mod manual;
+pub mod messages;
 pub mod needs;
 pub mod program;
 pub mod tree;

@@ -5,50 +5,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use mortar_testkit::lab::Lab;
 use mortar_testkit::needs::{self, Need};
-use mortar_testkit::wait;
+use mortar_testkit::{cyrus, wait};
 
 use crate::cluster::{self, Systems};
 use crate::script::Script;
 
 const USERS: &str = "anna berta clara dora";
-
-/// Cyrus's configuration: all of it local to the host but the spool, as in the HOWTO.
-const IMAPD_CONF: &str = "\
-configdirectory: /run/imap/config
-proc_path: /run/imap/proc
-mboxname_lockpath: /run/imap/lock
-sievedir: /run/imap/sieve
-lmtpsocket: /run/imap/lmtp
-idlesocket: /run/imap/idle
-defaultpartition: default
-partition-default: /var/spool/imap
-admins: cyrus
-altnamespace: no
-unixhierarchysep: no
-allowplaintext: yes
-umask: 077
-";
-
-/// `imapd -N` asks no password; the recovery is what Debian's own configuration runs.
-const CYRUS_CONF: &str = "\
-START { recover cmd=\"/usr/lib/cyrus/bin/ctl_cyrusdb -r -C /run/imap/imapd.conf\" }
-SERVICES {
-  imap     cmd=\"imapd -C /run/imap/imapd.conf -N -U 30\" listen=\"127.0.0.1:143\" prefork=0 maxchild=50
-  lmtpunix cmd=\"lmtpd -C /run/imap/imapd.conf\" listen=\"/run/imap/lmtp\" prefork=0 maxchild=20
-}
-";
-
-const MAKE_USERS: &str = "
-import imaplib, sys
-session = imaplib.IMAP4('127.0.0.1', 143)
-session.login('cyrus', 'any')
-for user in sys.argv[1:]:
-    answer = session.create('user.' + user)
-    assert answer[0] == 'OK', answer
-session.logout()
-";
 
 /// How much mail, and how long the node is away.
 struct Size {
@@ -79,30 +42,6 @@ fn needs() -> Vec<Need> {
     wanted
 }
 
-fn start_cyrus(lab: &Lab) -> Result<()> {
-    let kolab = lab.host("kolab");
-    kolab.ok("chown cyrus:mail /var/spool/imap/ && chmod 750 /var/spool/imap/")?;
-    let conf = lab.dir().join("imap");
-    fs::create_dir(&conf)?;
-    fs::write(conf.join("imapd.conf"), IMAPD_CONF)?;
-    fs::write(conf.join("cyrus.conf"), CYRUS_CONF)?;
-    kolab.ok(&format!("cp -r {} /run/imap && chmod 755 /run/imap && chown -R cyrus:mail /run/imap", conf.display()))?;
-    kolab.ok("su cyrus -s /bin/sh -c 'for d in config proc lock sieve; do mkdir -p /run/imap/$d; done'")?;
-    kolab.ok("/usr/sbin/cyrmaster -d -C /run/imap/imapd.conf -M /run/imap/cyrus.conf -p /run/imap/master.pid")?;
-    let limit = Duration::from_secs(30);
-    let up = wait::until(limit, || kolab.ok("test -S /run/imap/lmtp && exec 3<>/dev/tcp/127.0.0.1/143").is_ok());
-    ensure!(up, "Cyrus does not come up");
-    Script::run(lab, "kolab", "users", MAKE_USERS, USERS, limit).map(drop)
-}
-
-fn stop_cyrus(lab: &Lab) -> Result<()> {
-    let kolab = lab.host("kolab");
-    kolab.ok("kill $(cat /run/imap/master.pid)")?;
-    let gone = wait::until(Duration::from_secs(30), || kolab.signal("/run/imap/", rustix::process::Signal::TERM) == 0);
-    ensure!(gone, "Cyrus does not stop: {:?}", kolab.processes());
-    Ok(())
-}
-
 fn acknowledged(ledger: &PathBuf) -> usize {
     fs::read_to_string(ledger).unwrap_or_default().lines().count()
 }
@@ -111,10 +50,10 @@ fn mail_survives_the_death_of_a_node(systems: Systems, size: &Size) -> Result<()
     let lab = cluster::imap0_of(systems)?;
     cluster::mount_spool(&lab)?;
     cluster::both_bricks_written(&lab)?;
-    start_cyrus(&lab)?;
+    cyrus::start(lab.host("kolab"), "/var/spool/imap", USERS)?;
 
     let (ledger, stop) = (lab.dir().join("ledger"), lab.dir().join("stop"));
-    let args = format!("/run/imap/lmtp {} {} {} {USERS}", ledger.display(), size.messages, size.rate());
+    let args = format!("{} {} {} {} {USERS}", cyrus::LMTP, ledger.display(), size.messages, size.rate());
     let mut deliver = Script::start(&lab, "kolab", "deliver", include_str!("mail/deliver.py"), &args)?;
     let args = format!("{} {USERS}", stop.display());
     let mut fetch = Script::start(&lab, "kolab", "fetch", include_str!("mail/fetch.py"), &args)?;
@@ -140,7 +79,7 @@ fn mail_survives_the_death_of_a_node(systems: Systems, size: &Size) -> Result<()
         "{}",
         Script::run(&lab, "kolab", "verify", include_str!("mail/verify.py"), &ledger.display().to_string(), limit)?
     );
-    stop_cyrus(&lab)?;
+    cyrus::stop(lab.host("kolab"))?;
     cluster::healed(&lab, limit)?;
     cluster::bricks_are_identical(&lab)
 }
