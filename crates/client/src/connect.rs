@@ -189,6 +189,7 @@ async fn set_volume(
     let since = dict.get_u64(keys::EVICTIONS).filter(|_| promises);
     let abilities = Abilities {
         compounds: dict.get_i64(keys::COMPOUNDS) == Some(keys::COMPOUNDS_VERSION),
+        first_attributes: dict.get_i64(keys::FIRST_ATTRIBUTES) == Some(1),
         leads: has_safe_lead(&dict),
         promises,
         was_filling: dict.contains(keys::FILLING),

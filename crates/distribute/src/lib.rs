@@ -219,8 +219,12 @@ impl Fops for Distribute {
     }
 
     fn abilities(&self) -> Abilities {
-        let promises = self.members.set().iter().all(|(_, subvol)| subvol.fops.abilities().promises);
-        Abilities { promises, ..Abilities::NONE }
+        let mut all = Abilities { promises: true, first_attributes: true, ..Abilities::NONE };
+        for one in self.members.set().iter().map(|(_, subvol)| subvol.fops.abilities()) {
+            all.promises &= one.promises;
+            all.first_attributes &= one.first_attributes;
+        }
+        all
     }
 
     fn name(&self) -> &str {

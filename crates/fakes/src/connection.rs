@@ -155,6 +155,7 @@ impl Fops for Connection {
         let (compounds, leads, root_gfid) = (state.compounds, state.set.is_some(), state.root_gfid);
         Abilities {
             compounds,
+            first_attributes: compounds,
             leads,
             disk_session,
             root_gfid,

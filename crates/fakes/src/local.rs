@@ -13,6 +13,7 @@ use mortar_brick::store::{Store, StoreOptions};
 use mortar_types::fop::StatfsReply;
 use mortar_types::{
     Abilities, ClientId, Context, Errno, FopKind, Fops, Gfid, Outcome, Reply, Request, Statvfs, Upcall, UpcallSink,
+    keys,
 };
 use parking_lot::Mutex;
 
@@ -213,15 +214,18 @@ impl DirectConnection {
 
 #[async_trait]
 impl Fops for DirectConnection {
-    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+    async fn call(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         if self.up.load(Ordering::SeqCst) {
             self.log.lock().push(request.kind());
         }
+        let overrides = request.xdata_mut().as_mut().and_then(|xdata| xdata.remove(keys::OVERRIDES_MODE));
+        let ctx = &Context { overrides_mode: overrides.is_some(), ..ctx.clone() };
         perform_all(request, |request| self.perform(ctx, request)).await
     }
 
     fn abilities(&self) -> Abilities {
-        Abilities { compounds: self.compounds.load(Ordering::SeqCst), ..Abilities::NONE }
+        let compounds = self.compounds.load(Ordering::SeqCst);
+        Abilities { compounds, first_attributes: compounds, ..Abilities::NONE }
     }
 
     fn subscribe(&self, sink: Arc<dyn UpcallSink>) {

@@ -21,7 +21,7 @@ impl Use {
     }
 }
 
-/// What operations use, and whose turn it is. Operations are numbered by their caller.
+/// What operations use, and whose turn it is. Their caller numbers them in the order of their arrival.
 #[derive(Debug)]
 pub struct Turns<T> {
     /// For each thing in use: the group whose turn it is, followed by the waiting groups.
@@ -33,10 +33,8 @@ pub struct Turns<T> {
 #[derive(Debug)]
 struct Group {
     usage: Use,
-    /// How many operations of the group have not ended.
-    members: usize,
-    /// The operations that wait for the group before this one.
-    waiting: Vec<u64>,
+    /// The operations of the group that have not ended, in the order of their arrival.
+    members: VecDeque<u64>,
 }
 
 #[derive(Debug)]
@@ -66,10 +64,23 @@ impl<T: Clone + Eq + Hash> Turns<T> {
         self.lines.contains_key(thing)
     }
 
-    /// The operations that use a thing and have not ended. Scans all operations.
-    pub fn users(&self, thing: &T) -> impl Iterator<Item = u64> {
-        let uses = move |operation: &Operation<T>| operation.things.iter().any(|(used, _)| used == thing);
-        self.operations.iter().filter(move |(_, operation)| uses(operation)).map(|(number, _)| *number)
+    /// The operations that use a thing and have not ended, in the order of their arrival.
+    pub fn users(&self, thing: &T) -> impl DoubleEndedIterator<Item = u64> + use<'_, T> {
+        self.lines.get(thing).into_iter().flatten().flat_map(|group| &group.members).copied()
+    }
+
+    /// The operations that use the thing together with `operation`, and that one itself.
+    pub fn beside(&self, operation: u64, thing: &T) -> impl DoubleEndedIterator<Item = u64> + use<'_, T> {
+        let group = self.lines.get(thing).and_then(|line| line.get(group_of(line, operation)));
+        group.into_iter().flat_map(|group| &group.members).copied()
+    }
+
+    /// The operations that `operation` waits for directly. None if it can run.
+    pub fn blockers(&self, operation: u64) -> impl Iterator<Item = u64> {
+        let things = self.operations.get(&operation).into_iter().flat_map(|operation| &operation.things);
+        let lines = things.filter_map(|(thing, _)| self.lines.get(thing));
+        let before = lines.filter_map(move |line| line.get(group_of(line, operation).checked_sub(1)?));
+        before.flat_map(|group| &group.members).copied()
     }
 
     /// The `stuck` operations, and all that cannot run before one of them has ended. Scans all operations.
@@ -105,15 +116,12 @@ impl<T: Clone + Eq + Hash> Turns<T> {
             }
             let line = self.lines.entry(thing.clone()).or_default();
             if !line.back().is_some_and(|group| group.takes(*usage)) {
-                line.push_back(Group { usage: *usage, members: 0, waiting: Vec::new() });
+                line.push_back(Group { usage: *usage, members: VecDeque::new() });
             }
-            let is_first = line.len() == 1;
+            busy += usize::from(line.len() > 1);
             if let Some(group) = line.back_mut() {
-                group.members += 1;
-                if !is_first {
-                    group.waiting.push(operation);
-                    busy += 1;
-                }
+                debug_assert!(group.members.back() < Some(&operation), "numbers grow");
+                group.members.push_back(operation);
             }
             things.push((thing.clone(), *usage));
         }
@@ -130,18 +138,14 @@ impl<T: Clone + Eq + Hash> Turns<T> {
         for (thing, usage) in things {
             let Some(line) = self.lines.get_mut(&thing) else { continue };
             if let Some(group) = line.front_mut() {
-                debug_assert!(
-                    group.members > 0 && group.usage == usage,
-                    "an operation that ends is a member of the first group"
-                );
-                group.members -= 1;
-                if group.members > 0 {
+                let member = group.members.binary_search(&operation).ok().and_then(|at| group.members.remove(at));
+                debug_assert!(member.is_some() && group.usage == usage, "an operation that ends is in the first group");
+                if !group.members.is_empty() {
                     continue;
                 }
             }
             line.pop_front();
-            let waiting = line.front_mut().map(|group| std::mem::take(&mut group.waiting));
-            for operation in waiting.unwrap_or_default() {
+            for &operation in line.front().into_iter().flat_map(|group| &group.members) {
                 if let Some(waiting) = self.operations.get_mut(&operation) {
                     waiting.busy -= 1;
                     if waiting.busy == 0 {
@@ -156,6 +160,11 @@ impl<T: Clone + Eq + Hash> Turns<T> {
         next.sort_unstable();
         next
     }
+}
+
+/// The position of the group that has `operation`, which must be in the line.
+fn group_of(line: &VecDeque<Group>, operation: u64) -> usize {
+    line.partition_point(|group| group.members.back() < Some(&operation))
 }
 
 impl Group {
@@ -219,6 +228,10 @@ mod tests {
                 running.extend(turns.end(ended));
                 running.sort_unstable();
                 prop_assert_eq!(&running, &plain.running());
+                for number in plain.0.keys() {
+                    prop_assert_eq!(turns.blockers(*number).next().is_none(), plain.may_run(*number));
+                    prop_assert!(turns.blockers(*number).all(|other| other < *number && plain.0.contains_key(&other)));
+                }
             }
             prop_assert!(turns.lines.is_empty() && turns.operations.is_empty());
         }
@@ -234,9 +247,7 @@ mod tests {
         turns.begin(5, &[('d', Use::Names)]);
         assert_eq!(turns.held_up_by(|number| number == 1), HashSet::from([1, 3, 4]));
         assert_eq!(turns.held_up_by(|number| number == 5), HashSet::from([5]));
-        let mut users: Vec<u64> = turns.users(&'d').collect();
-        users.sort_unstable();
-        assert_eq!(users, [2, 5]);
+        assert!(turns.users(&'d').eq([2, 5]) && turns.beside(2, &'a').eq([1, 2]) && turns.blockers(3).eq([1, 2]));
     }
 
     #[test]

@@ -342,11 +342,12 @@ impl Fops for Replicate {
     /// one of them. Where it may not, because the set can split, a child's return recalls everything.
     fn abilities(&self) -> Abilities {
         let up = self.children.up();
-        let mut all =
-            Abilities { compounds: up == self.children.everybody(), promises: !up.is_empty(), ..Abilities::NONE };
+        let compounds = up == self.children.everybody();
+        let mut all = Abilities { compounds, first_attributes: compounds, promises: !up.is_empty(), ..Abilities::NONE };
         for id in self.children.ids() {
             let child = self.children.get(id).abilities();
             all.compounds &= child.compounds;
+            all.first_attributes &= child.first_attributes;
             all.promises &= child.promises || !up.contains(id);
             all.root_gfid = if all.root_gfid.is_root() { child.root_gfid } else { all.root_gfid };
         }

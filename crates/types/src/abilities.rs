@@ -9,6 +9,8 @@ use crate::Gfid;
 pub struct Abilities {
     /// They take compounds ([`crate::keys::COMPOUNDS`]).
     pub compounds: bool,
+    /// A CREATE may bring its file's attributes along ([`crate::keys::FIRST_ATTRIBUTES`]).
+    pub first_attributes: bool,
     /// The brick can act as a lead ([`crate::keys::LEAD`]).
     pub leads: bool,
     /// They recall what a cache may hold before they answer another client's change ([`crate::Upcall::Recall`]).
@@ -27,6 +29,7 @@ pub struct Abilities {
 impl Abilities {
     pub const NONE: Self = Self {
         compounds: false,
+        first_attributes: false,
         leads: false,
         promises: false,
         was_filling: false,

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::Timespec;
+use crate::{Iatt, Timespec};
 
 /// What a CREATE brings along.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -24,10 +24,21 @@ impl Along {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct FirstContents {
     pub data: Bytes,
-    /// The time of the write, which is later than that of the CREATE.
+    /// The time of the write, which differs from that of the CREATE.
     pub written_at: Option<Timespec>,
+    /// They are set after the write. Bricks that cannot do this get no contents either.
+    pub attributes: Option<Box<FirstAttributes>>,
     /// Bring the file to the disk.
     pub syncs: bool,
+}
+
+/// What an application has set on a new file before the bricks have made it.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct FirstAttributes {
+    /// Its `ctime` is the time of the change.
+    pub stat: Iatt,
+    /// The fields to set, as in a SETATTR.
+    pub valid: i32,
 }
 
 /// How much of an [`Along`] was done.

@@ -128,6 +128,26 @@ pub struct Iatt {
 }
 
 impl Iatt {
+    /// Copies the fields of `wanted` that `valid` selects, as a SETATTR does. The file type stays.
+    pub const fn set_fields(&mut self, wanted: &Self, valid: i32) {
+        use crate::fop::setattr_valid::{ATIME, GID, MODE, MTIME, UID};
+        if valid & MODE != 0 {
+            self.mode = self.mode & S_IFMT | wanted.mode & !S_IFMT;
+        }
+        if valid & UID != 0 {
+            self.uid = wanted.uid;
+        }
+        if valid & GID != 0 {
+            self.gid = wanted.gid;
+        }
+        if valid & ATIME != 0 {
+            self.atime = wanted.atime;
+        }
+        if valid & MTIME != 0 {
+            self.mtime = wanted.mtime;
+        }
+    }
+
     /// `None` for a zeroed iatt.
     pub const fn file_type(&self) -> Option<FileType> {
         FileType::from_mode(self.mode)

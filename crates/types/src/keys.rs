@@ -156,6 +156,9 @@ pub const WAITS_AS: &str = "mortar.waits-as";
 pub const COMPOUNDS: &str = "mortar.compounds";
 /// Our own brick's SETVOLUME reply: 1 when it takes credentials with any number of groups.
 pub const MANY_GROUPS: &str = "mortar.many-groups";
+/// Our own brick's SETVOLUME reply: 1 when it heeds [`WRITTEN_AT`] on a SETATTR, which can then follow a CREATE in a
+/// [`SEQUENCE`].
+pub const FIRST_ATTRIBUTES: &str = "mortar.first-attributes";
 /// Our own brick's SETVOLUME reply: 1 when it takes [`TRACE`].
 pub const TRACES: &str = "mortar.traces";
 /// Asks a brick how long it worked on the call. The reply has the microseconds under the same key, with those spent in
@@ -219,7 +222,7 @@ pub const CLOSED: &str = "mortar.closed";
 pub const ANSWERED: &str = "mortar.answered";
 /// In the reply to a change with [`ANSWERED`]: the brick had to use that space, and the client must stop answering early.
 pub const USED_SPARE_ROOM: &str = ANSWERED;
-/// On WRITE: the time that the file gets, if it differs from the time in the credential.
+/// On WRITE and SETATTR: the time of the change, if it differs from the time in the credential.
 pub const WRITTEN_AT: &str = "mortar.written-at";
 
 /// On UNLINK: EBUSY instead of removing the last name of an inode, which may hold the only good copy of
@@ -371,6 +374,7 @@ const KNOWN: &[&str] = &[
     BLAKE3,
     COMPOUNDS,
     MANY_GROUPS,
+    FIRST_ATTRIBUTES,
     TRACES,
     TRACE,
     PULSE,

@@ -26,7 +26,7 @@ mod remarks;
 pub mod subvol;
 
 pub use abilities::{Abilities, DiskSession};
-pub use along::{Along, DoneAlong, FirstContents, ThenSync};
+pub use along::{Along, DoneAlong, FirstAttributes, FirstContents, ThenSync};
 pub use backlog::{BACKLOG_REPORT_EVERY, Backlog, COMMITTED_AFTER, HANDED_OVER_AFTER};
 pub use belief::{Belief, LockTerm, Moment};
 pub use child_set::ChildSet;

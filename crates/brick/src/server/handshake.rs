@@ -8,8 +8,8 @@ use mortar_logic::guard::{Guard, NOT_LET_IN, Visitor};
 use mortar_rpc::server::{Connection, Peer};
 use mortar_types::fop::Getxattr;
 use mortar_types::keys::{
-    COMPOUNDS, COMPOUNDS_VERSION, DISK_SESSION, FILLING, HAS_KEY, LEAD_ASKS_FIRST, LEADS, MANY_GROUPS, PATH_ACCUSES,
-    PLACE, PROMISES, ROOT_GFID, TRACES,
+    COMPOUNDS, COMPOUNDS_VERSION, DISK_SESSION, FILLING, FIRST_ATTRIBUTES, HAS_KEY, LEAD_ASKS_FIRST, LEADS,
+    MANY_GROUPS, PATH_ACCUSES, PLACE, PROMISES, ROOT_GFID, TRACES,
 };
 use mortar_types::{ClientId, Context, Dict, Errno, Fops, Gfid, Pid, Value};
 use mortar_wire::handshake::SetvolumeReply;
@@ -282,6 +282,7 @@ fn describe_brick(brick: &Brick, reply: &mut Dict) {
     reply.set(COMPOUNDS, Value::Int(COMPOUNDS_VERSION));
     reply.set(PROMISES, Value::Int(1));
     reply.set(MANY_GROUPS, Value::Int(1));
+    reply.set(FIRST_ATTRIBUTES, Value::Int(1));
     reply.set(TRACES, Value::Int(1));
     if brick.lead_role.get().is_some() {
         reply.set(LEADS, Value::Int(1));

@@ -77,10 +77,10 @@ impl Shared {
     pub(super) async fn open(self: &Arc<Self>, link: Arc<Link>, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         let (shared, ctx) = (Arc::clone(self), ctx.clone());
         let opening = async move {
-            let sent_along = send_first_contents(&mut request, link.abilities.compounds);
+            let sent_along = send_first_contents(&mut request, [link.abilities]);
             let mut reply = link.call(&ctx, &request).await?;
             if let Some(sent) = sent_along {
-                tell_first_contents(&mut reply, sent);
+                tell_first_contents(&mut reply, &sent);
             }
             let (file, fd) = match (&request, &mut reply) {
                 (Request::Open(Open { gfid, flags, .. }), Reply::OpenReply(reply)) => {

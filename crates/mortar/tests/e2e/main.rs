@@ -11,6 +11,7 @@ mod brick_prepare;
 mod campaign;
 mod certificates;
 mod cluster;
+mod counts;
 mod csi;
 mod doors;
 mod early;

@@ -161,6 +161,7 @@ impl Fops for LinkHandle {
         let (promises, disk_session) = (options.promises && self.is_up(), Some(*self.0.disk_session.lock()));
         Abilities {
             compounds: options.compounds,
+            first_attributes: options.compounds,
             leads: options.leads,
             promises,
             was_filling: self.0.brick.was_filling.load(Ordering::Relaxed),

@@ -25,10 +25,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use mortar_observe::metrics::CACHE;
 use mortar_types::fop::{
-    AckReply, Fstat, Lk, LockCmd, LockType, Lookup, Open, OpenReply, Read, ReadReply, Readdirp, Release, Stat,
-    StatReply,
+    AckReply, Create, CreateReply, Fstat, Lk, LockCmd, LockType, Lookup, Open, OpenReply, Read, ReadReply, Readdirp,
+    Release, Stat, StatReply,
 };
-use mortar_types::open_flags::O_DIRECT;
+use mortar_types::open_flags::{O_DIRECT, O_EXCL};
 use mortar_types::{
     Abilities, Context, Dict, Exclusivity, Fd, Fops, Gfid, Iatt, Outcome, PROMISED_FOR, RecallGuard, Recalled, Remarks,
     Reply, Request, Upcall, UpcallSink, Value, keys,
@@ -347,17 +347,12 @@ impl QuickReadCore {
         }
         let Some(gfid) = requests::changed_by(&request) else {
             let created = match &request {
-                Request::Create(create) => Some((create.flags, create.parent, create.name.clone())),
+                Request::Create(create) => Some((create.clone(), self.cache.sent(Instant::now()))),
                 _ => None,
             };
             let reply = self.child.call(ctx, request).await;
-            if let (Some((flags, parent, name)), Ok(Reply::CreateReply(reply))) = (created, &reply) {
-                self.note_name(parent, &name, &reply.stat);
-                if flags & O_DIRECT != 0 {
-                    self.direct.lock().insert(reply.fd);
-                }
-                // The CREATE may have truncated an existing file.
-                self.cache.forget(reply.stat.gfid, Instant::now());
+            if let (Some((create, sent)), Ok(Reply::CreateReply(reply))) = (created, &reply) {
+                self.created(&create, reply, sent);
             }
             return reply;
         };
@@ -365,6 +360,20 @@ impl QuickReadCore {
         let reply = self.child.call(ctx, request).await;
         change.end();
         reply
+    }
+
+    /// Caches the contents that have travelled with a CREATE: the kernel keeps no page that was written in part.
+    fn created(&self, request: &Create, reply: &CreateReply, sent: cache::RequestTime) {
+        self.note_name(request.parent, &request.name, &reply.stat);
+        if request.flags & O_DIRECT != 0 {
+            self.direct.lock().insert(reply.fd);
+        }
+        let is_whole = request.flags & O_EXCL != 0 && reply.done.has_contents;
+        match request.along.contents.as_ref().filter(|_| is_whole && reply.stat.size <= self.options.file_bytes_max) {
+            Some(contents) => self.cache.keep(&reply.stat, &contents.data, sent),
+            // The CREATE may have truncated an existing file.
+            None => self.cache.forget(reply.stat.gfid, Instant::now()),
+        }
     }
 
     /// Removes a name, and perhaps its inode. All deferred opens are performed first, because only the bricks know

@@ -63,6 +63,12 @@ impl EarlyFds {
         }
     }
 
+    /// Forgets an early fd that was closed before the bricks heard of it.
+    pub(super) fn forget(&mut self, fd: Fd) {
+        self.own.remove(&fd);
+        self.writes.remove(&fd);
+    }
+
     pub(super) fn is_open_below(&self, fd: Fd) -> bool {
         self.own.get(&fd).is_none_or(Option::is_some)
     }

@@ -64,6 +64,11 @@ impl Failures {
         self.inodes.values().any(Failed::hides)
     }
 
+    /// Whether [`Self::of_names`] may return an error.
+    pub(super) fn has_of_names(&self) -> bool {
+        !self.names.is_empty()
+    }
+
     pub(super) fn opened(&mut self, gfid: Gfid, fd: Fd) {
         if let Some(failed) = self.inodes.get_mut(&gfid) {
             failed.reports.opened(fd);

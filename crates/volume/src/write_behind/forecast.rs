@@ -10,19 +10,17 @@ mod own_files;
 mod rights;
 #[cfg(test)]
 mod tests;
+mod writable;
 
-use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_logic::changes::Change;
 use mortar_logic::turns::Use;
 use mortar_types::fop::{
-    ChangeReply, Create, CreateReply, EntryReply, Mkdir, Rename, RenameReply, Rmdir, Unlink, Write, WriteReply,
+    ChangeReply, Create, CreateReply, EntryReply, Link, Mkdir, Rename, RenameReply, Rmdir, Unlink, Write, WriteReply,
     setattr_valid,
 };
-use mortar_types::iatt::S_IFMT;
 use mortar_types::open_flags::O_DSYNC;
 use mortar_types::{Context, Dict, DoneAlong, Fd, Gfid, Iatt, Recalled, Reply, Request, Timespec, keys};
 use tokio::time::Instant;
@@ -36,6 +34,7 @@ pub(super) use learning::Lesson;
 use modes::StoredModes;
 use own_files::Made;
 use rights::Rights;
+use writable::WritableFiles;
 
 /// How long a change that the bricks allowed predicts similar ones. Limited because volume options may change.
 const ALLOWED_FOR: Duration = Duration::from_secs(10);
@@ -47,8 +46,6 @@ const PATTERNS_MAX: usize = 16;
 const SET_ID_BITS: u32 = 0o6000;
 /// A file size that the file system of every brick supports: ext4 counts 2^32 blocks, and its smallest are 1 KiB.
 const FILE_BYTES_MAX: u64 = 1 << 42;
-/// The unit of `st_blocks`.
-const BLOCK_BYTES: u64 = 512;
 
 pub(super) struct Forecast {
     pub(super) claims: Claims,
@@ -62,18 +59,9 @@ pub(super) struct Forecast {
     names: Names,
     /// When the bricks last accepted a write.
     written: Option<Instant>,
-    /// Files that are not in `made` and take writes. Each needs a write of its own that was waited for, because its
-    /// copies may be in split-brain.
-    writable: HashMap<Gfid, Writable>,
+    writable: WritableFiles,
     /// Advances with every recall. A reply is not learned from if its request was sent in an earlier epoch.
     pub(super) epoch: Epoch,
-}
-
-struct Writable {
-    /// When the bricks last accepted a write.
-    since: Instant,
-    /// The file's size with the writes that were answered since.
-    size: u64,
 }
 
 /// The parameters of a CREATE or MKDIR that decide the attributes of the new inode.
@@ -89,6 +77,8 @@ pub(super) struct EarlyAnswer {
     pub(super) reply: Reply,
     pub(super) uses: Vec<(InodeOrName, Use)>,
     pub(super) change: Change,
+    /// A RENAME takes the name of another file.
+    pub(super) replaces: bool,
 }
 
 impl Default for Forecast {
@@ -101,7 +91,7 @@ impl Default for Forecast {
             made: Made::default(),
             names: Names::default(),
             written: None,
-            writable: HashMap::new(),
+            writable: WritableFiles::default(),
             epoch: Epoch::default(),
         }
     }
@@ -122,6 +112,7 @@ impl Forecast {
             Request::Mkdir(r) => self.mkdir(ctx, r, time, now),
             Request::Unlink(r) if r.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::KEEP_LAST_NAME)) => None,
             Request::Unlink(r) => self.unlink(ctx, r, time, now),
+            Request::Link(r) => self.link(ctx, r, time, now),
             Request::Rmdir(r) => self.rmdir(ctx, r, time, now),
             Request::Rename(r) => self.rename(ctx, r, time, now),
             // An empty write is sent to compare the copies.
@@ -145,16 +136,15 @@ impl Forecast {
         self.names.is_promised(parent, now) && self.is_missing(parent, name)
     }
 
-    /// The attributes of a file that this client made, if the caches above may have them. Never those of a directory,
-    /// because only the bricks know its size.
-    pub(super) fn file(&self, gfid: Gfid, now: Instant) -> Option<Iatt> {
-        self.made.promised_file(gfid, now)
+    /// The attributes of an inode after the changes that were answered, if the caches above may have them.
+    pub(super) fn attributes(&self, gfid: Gfid, now: Instant) -> Option<Iatt> {
+        self.made.promised(gfid, now).or_else(|| self.writable.promised(gfid, now))
     }
 
-    pub(super) fn file_at(&self, parent: Gfid, name: &Bytes, now: Instant) -> Option<Iatt> {
+    pub(super) fn attributes_at(&self, parent: Gfid, name: &Bytes, now: Instant) -> Option<Iatt> {
         match self.names.leads(parent, name, self.alone_since(parent)?)? {
-            NameTarget::To(gfid) => self.file(gfid, now),
-            NameTarget::Nowhere | NameTarget::ToDirectory(_) | NameTarget::ToFileAhead(_) => None,
+            NameTarget::To(gfid) | NameTarget::ToDirectory(gfid) => self.made.promised(gfid, now),
+            NameTarget::Nowhere | NameTarget::ToFileAhead(_) => None,
         }
     }
 
@@ -236,7 +226,8 @@ impl Forecast {
         let asked = CreationParameters { is_directory: true, mode: request.mode, umask: request.umask };
         let (parent, name) = (request.parent, &request.name);
         let stat = self.make(ctx, (parent, name), asked, request.xdata.as_ref(), time, now)?;
-        if let Some(parent) = self.made.get_mut(parent) {
+        // Btrfs counts no subdirectories.
+        if let Some(parent) = self.made.get_mut(parent).filter(|parent| parent.nlink > 1) {
             parent.nlink += 1;
         }
         let reply = EntryReply { stat, preparent: Iatt::default(), postparent: touched(parent, time, 1), xdata: None };
@@ -255,12 +246,9 @@ impl Forecast {
         now: Instant,
     ) -> Option<Iatt> {
         let gfid = xdata?.get_gfid(keys::GFID_REQ)?;
-        let patterns = Arc::clone(&self.rights.allowed(ctx, parent, now)?.patterns);
+        let pattern = self.rights.allowed(ctx, parent, now)?.pattern(asked);
         self.own(parent, InodeKind::Directory, now)?;
-        if !self.is_missing(parent, name) {
-            return None;
-        }
-        let pattern = patterns.iter().find(|(known, _)| *known == asked)?.1;
+        let pattern = pattern.filter(|_| self.is_missing(parent, name))?;
         let stat = Iatt { gfid, ino: gfid.ino(), atime: time, mtime: time, ctime: time, ..pattern };
         if asked.is_directory && stat.mode & 0o300 == 0o300 {
             self.rights.inherit(parent, &stat);
@@ -273,6 +261,34 @@ impl Forecast {
         Some(stat)
     }
 
+    /// Only the second name of a file is certain: a volume may limit their number.
+    fn link(&mut self, ctx: &Context, request: &Link, time: Timespec, now: Instant) -> Option<EarlyAnswer> {
+        let (gfid, parent, name) = (request.gfid, request.new_parent, &request.new_name);
+        self.rights.allowed(ctx, parent, now)?;
+        self.own(parent, InodeKind::Directory, now)?;
+        if !self.rights.may_link(now) || !self.may_write(ctx, gfid, now) || !self.is_missing(parent, name) {
+            return None;
+        }
+        let stat = self.made.get_mut(gfid).filter(|stat| stat.nlink == 1)?;
+        (stat.ctime, stat.nlink) = (utime::stored(stat.ctime, time)?, 2);
+        let reply =
+            EntryReply { stat: *stat, preparent: Iatt::default(), postparent: touched(parent, time, 0), xdata: None };
+        self.made.renew(gfid, now);
+        self.touch(parent, time);
+        self.names.learn(parent, name, NameTarget::To(gfid), now);
+        Some(EarlyAnswer::made(reply, parent, name, gfid))
+    }
+
+    /// Records that a file loses a name.
+    fn unname(&mut self, gfid: Gfid, time: Timespec) {
+        self.writable.unsee(gfid);
+        let linked = self.made.get_mut(gfid).filter(|stat| stat.nlink > 1);
+        match linked.and_then(|stat| Some((utime::stored(stat.ctime, time)?, stat))) {
+            Some((ctime, stat)) => (stat.ctime, stat.nlink) = (ctime, stat.nlink - 1),
+            None => self.made.remove(gfid),
+        }
+    }
+
     fn unlink(&mut self, ctx: &Context, request: &Unlink, time: Timespec, now: Instant) -> Option<EarlyAnswer> {
         let (parent, name) = (request.parent, request.name.clone());
         self.rights.allowed(ctx, parent, now)?;
@@ -280,7 +296,7 @@ impl Forecast {
         if !self.may_take(ctx, parent, gfid, now) {
             return None;
         }
-        self.made.remove(gfid);
+        self.unname(gfid, time);
         self.touch(parent, time);
         self.names.learn(parent, &name, NameTarget::Nowhere, now);
         Some(EarlyAnswer::removed(gfid, parent, name, touched(parent, time, 0)))
@@ -302,7 +318,7 @@ impl Forecast {
         self.rights.forget(gfid);
         self.names.forget_directory(gfid);
         self.touch(parent, time);
-        if let Some(parent) = self.made.get_mut(parent) {
+        if let Some(parent) = self.made.get_mut(parent).filter(|parent| parent.nlink > 2) {
             parent.nlink -= 1;
         }
         self.names.learn(parent, &name, NameTarget::Nowhere, now);
@@ -327,7 +343,9 @@ impl Forecast {
         }
         if let Some(replaced) = replaced {
             self.made.remove(replaced);
+            self.writable.unsee(replaced);
         }
+        self.writable.unsee(gfid);
         if let Some(stat) = self.made.get_mut(gfid) {
             match utime::stored(stat.ctime, time) {
                 Some(ctime) => stat.ctime = ctime,
@@ -360,7 +378,7 @@ impl Forecast {
             (InodeOrName::Inode(new.0), Use::Names),
         ];
         uses.extend(replaced.map(|replaced| (InodeOrName::Inode(replaced), Use::Alone)));
-        Some(EarlyAnswer { reply: reply.into(), uses, change })
+        Some(EarlyAnswer { reply: reply.into(), uses, change, replaces: replaced.is_some() })
     }
 
     fn write(&mut self, request: &Write, time: Timespec, now: Instant) -> Option<EarlyAnswer> {
@@ -368,28 +386,20 @@ impl Forecast {
             return None;
         }
         let is_own = self.made.contains(request.gfid);
-        let taken = if is_own { self.written } else { self.writable.get(&request.gfid).map(|file| file.since) };
+        let taken = if is_own { self.written } else { self.writable.since(request.gfid) };
         taken.filter(|at| now.saturating_duration_since(*at) < ALLOWED_FOR)?;
         self.own(request.gfid, InodeKind::File, now)?;
         let written = u32::try_from(request.data.len()).ok()?;
         let gfid = request.gfid;
         let end = request.offset.checked_add(written.into()).filter(|end| *end <= FILE_BYTES_MAX)?;
-        if let Some(stat) = self.made.get_mut(gfid) {
-            match (utime::stored(stat.mtime, time), utime::stored(stat.ctime, time)) {
-                (Some(mtime), Some(ctime)) if request.offset <= stat.size => {
-                    stat.size = stat.size.max(end);
-                    stat.blocks = stat.size.div_ceil(BLOCK_BYTES);
-                    (stat.mtime, stat.ctime) = (mtime, ctime);
-                }
-                // Only the bricks know the block count of a file with holes.
-                _ => {
-                    let size = stat.size.max(end);
-                    self.made.remove(gfid);
-                    self.take_writes(gfid, size, now);
-                }
+        let range = request.offset..end;
+        match self.made.get_mut(gfid).map(|stat| (stat.size, writable::write(stat, range.clone(), time))) {
+            Some((_, Some(()))) => {}
+            Some((size, None)) => {
+                self.made.remove(gfid);
+                self.writable.takes_writes(gfid, size.max(end), now);
             }
-        } else if let Some(file) = self.writable.get_mut(&gfid) {
-            file.size = file.size.max(end);
+            None => self.writable.written(gfid, range, time),
         }
         self.made.renew(gfid, now);
         // The caller of a write does not use the attributes.
@@ -397,10 +407,15 @@ impl Forecast {
         Some(EarlyAnswer::changed(reply, gfid, Use::Writes))
     }
 
-    /// Whether the file is known to have this size, once the answered writes are made.
-    pub(super) fn ends_at(&self, gfid: Gfid, offset: u64) -> bool {
-        let made = self.made.file(gfid).map(|stat| stat.size);
-        made.or_else(|| self.writable.get(&gfid).map(|file| file.size)) == Some(offset)
+    /// The size of a file once the answered writes are made, if it is known.
+    pub(super) fn size(&self, gfid: Gfid) -> Option<u64> {
+        self.made.file(gfid).map(|stat| stat.size).or_else(|| self.writable.size(gfid))
+    }
+
+    /// Whether this client made the file and the bricks are certain to let the caller read it.
+    pub(super) fn may_read(&self, ctx: &Context, gfid: Gfid, now: Instant) -> bool {
+        let is_allowed = |stat: Iatt| ctx.uid == stat.uid && stat.mode & 0o400 != 0 || self.rights.is_root(ctx, now);
+        self.made.file(gfid).is_some_and(is_allowed)
     }
 
     /// Whether this client made the file and the bricks are certain to let the caller write to it.
@@ -434,7 +449,7 @@ impl Forecast {
             return None;
         }
         let (pre, ctime) = (*stat, utime::stored(stat.ctime, time)?);
-        set_fields(stat, wanted, valid);
+        stat.set_fields(wanted, valid);
         stat.ctime = ctime;
         let reply = ChangeReply { pre, post: *stat, xdata: None };
         if stat.is_dir() && valid & (MODE | UID | GID) != 0 {
@@ -452,19 +467,15 @@ impl Forecast {
         }
     }
 
-    fn take_writes(&mut self, gfid: Gfid, size: u64, now: Instant) {
-        if self.writable.len() >= KNOWN_MAX {
-            self.writable.clear();
-        }
-        self.writable.insert(gfid, Writable { since: now, size });
-    }
-
     /// Forgets the inodes and names of a change whose result is not predicted here.
     pub(super) fn forget(&mut self, change: &Change) {
         let is_of_names = change.names.iter().any(Option::is_some);
+        if change.links {
+            self.writable.unsee_all();
+        }
         for gfid in change.inodes.iter().flatten() {
             self.made.remove(*gfid);
-            self.writable.remove(gfid);
+            self.writable.forget(*gfid);
             if !is_of_names {
                 // The change may set an ACL, which affects what is created in the directory.
                 self.rights.forget(*gfid);
@@ -474,7 +485,10 @@ impl Forecast {
             match self.names.forget(*parent, name) {
                 Some(NameTarget::To(gfid) | NameTarget::ToFileAhead(gfid)) => self.made.remove(gfid),
                 // The change may remove the directory, which then takes no names.
-                Some(NameTarget::ToDirectory(gfid)) => self.rights.forget(gfid),
+                Some(NameTarget::ToDirectory(gfid)) => {
+                    self.rights.forget(gfid);
+                    self.made.remove(gfid);
+                }
                 Some(NameTarget::Nowhere) | None => {}
             }
         }
@@ -523,7 +537,7 @@ impl EarlyAnswer {
             (InodeOrName::Name(parent, name.clone()), Use::Alone),
             (InodeOrName::Inode(parent), Use::Names),
         ];
-        Self { reply: reply.into(), uses, change }
+        Self { reply: reply.into(), uses, change, replaces: false }
     }
 
     fn removed(gfid: Gfid, parent: Gfid, name: Bytes, post: Iatt) -> Self {
@@ -537,32 +551,12 @@ impl EarlyAnswer {
             (InodeOrName::Name(parent, name), Use::Alone),
             (InodeOrName::Inode(parent), Use::Names),
         ];
-        Self { reply: ChangeReply { pre: Iatt::default(), post, xdata: None }.into(), uses, change }
+        Self { reply: ChangeReply { pre: Iatt::default(), post, xdata: None }.into(), uses, change, replaces: false }
     }
 
     fn changed(reply: impl Into<Reply>, gfid: Gfid, usage: Use) -> Self {
         let change = Change { inodes: [Some(gfid), None, None], ..Change::default() };
-        Self { reply: reply.into(), uses: vec![(InodeOrName::Inode(gfid), usage)], change }
-    }
-}
-
-/// Copies the fields that `valid` selects into `stat`. The file type stays.
-pub(super) fn set_fields(stat: &mut Iatt, wanted: &Iatt, valid: i32) {
-    use setattr_valid::{ATIME, GID, MODE, MTIME, UID};
-    if valid & MODE != 0 {
-        stat.mode = stat.mode & S_IFMT | wanted.mode & !S_IFMT;
-    }
-    if valid & UID != 0 {
-        stat.uid = wanted.uid;
-    }
-    if valid & GID != 0 {
-        stat.gid = wanted.gid;
-    }
-    if valid & ATIME != 0 {
-        stat.atime = wanted.atime;
-    }
-    if valid & MTIME != 0 {
-        stat.mtime = wanted.mtime;
+        Self { reply: reply.into(), uses: vec![(InodeOrName::Inode(gfid), usage)], change, replaces: false }
     }
 }
 

@@ -1,10 +1,14 @@
 //! A change that the application believes done, and that the bricks still have to do.
 
 use mortar_logic::changes::Change;
-use mortar_types::{Context, Fd, Gfid, Request};
+use mortar_types::{Context, Errno, Fd, Gfid, Request};
 use tokio::sync::oneshot;
 
 use super::numbers::ChangeNumber;
+
+/// The fsync calls that travel with a change. Each names the last change that it must cover, and receives whether the
+/// bricks synced the file.
+pub(super) type Fsyncs = Vec<(ChangeNumber, oneshot::Sender<bool>)>;
 
 /// A request that was answered early.
 pub(super) struct Job {
@@ -12,42 +16,52 @@ pub(super) struct Job {
     pub(super) request: Request,
     pub(super) change: Change,
     pub(super) kind: JobKind,
+    pub(super) fate: Fate,
+    pub(super) fsyncs: Fsyncs,
 }
 
 /// What the queue keeps for one kind of request, in addition to the request.
 pub(super) enum JobKind {
-    /// A CREATE.
+    /// A CREATE, with the fd that the application already uses.
     NewFile {
-        /// The fd that the application already uses.
         fd: Fd,
-        /// The queued WRITE whose contents travel in the same message.
-        first_write: Option<ChangeNumber>,
-        /// The fsync calls that wait for the CREATE and that WRITE. Each receives whether the bricks synced the file.
-        fsyncs: Vec<oneshot::Sender<bool>>,
     },
-    /// An OPEN.
+    /// An OPEN, with the same.
     Open {
-        /// The fd that the application already uses.
         fd: Fd,
     },
     /// A WRITE.
     Contents {
-        /// How many bytes count against the window, including those that were sent early.
+        /// How many bytes count against the window.
         bytes: usize,
-        /// How many of its first bytes travel with the file's CREATE.
-        sent_early: usize,
         /// The write goes to the end of the file, whatever its offset says.
         appends: bool,
-        /// The fsync call that travels in the same message. It receives whether the bricks synced the file.
-        fsync: Option<oneshot::Sender<bool>>,
     },
+    /// A RENAME to the name of another file.
+    Replacement,
     Other,
 }
 
+/// What becomes of a change when it has its turn.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Fate {
+    Sent,
+    /// It travels with its file's CREATE, whose reply decides.
+    Carried,
+    /// The bricks have its effect already, or it has none.
+    Needless,
+    /// It relies on a change that has failed.
+    Fails(Errno),
+}
+
 impl Job {
+    pub(super) const fn new(ctx: Context, request: Request, change: Change, kind: JobKind) -> Self {
+        Self { ctx, request, change, kind, fate: Fate::Sent, fsyncs: Vec::new() }
+    }
+
     /// For a CREATE: the new file, and the fd that the application has for it.
     pub(super) fn new_file(&self) -> Option<(Gfid, Fd)> {
-        let JobKind::NewFile { fd, .. } = self.kind else { return None };
+        let JobKind::NewFile { fd } = self.kind else { return None };
         Some((self.change.inodes[0]?, fd))
     }
 }

@@ -31,11 +31,11 @@ impl Core {
                     if known.is_promised_missing(*parent, name, now) {
                         Err(Errno::ENOENT.into())
                     } else {
-                        let (stat, postparent) = (known.file_at(*parent, name, now)?, Iatt::default());
+                        let (stat, postparent) = (known.attributes_at(*parent, name, now)?, Iatt::default());
                         Ok(LookupReply { stat, postparent, xdata: None }.into())
                     }
                 }
-                request => Ok(StatReply { stat: known.file(request.gfid()?, now)?, xdata: None }.into()),
+                request => Ok(StatReply { stat: known.attributes(request.gfid()?, now)?, xdata: None }.into()),
             }
         };
         (self.child.sole() != Exclusivity::Nowhere).then_some(outcome)

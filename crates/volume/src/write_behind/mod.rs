@@ -4,7 +4,7 @@
 //! The client must be the sole client of the volume or of the inodes concerned ([`Exclusivity`], [`claims`]). Before a brick
 //! serves another client there, it has this client send its queued changes. Every client therefore sees each change
 //! that any application believes done. This client's own requests wait for the queued changes that they may depend on
-//! ([`dependencies`]).
+//! ([`dependencies`]). A change that nothing waits for is held for a moment, so that the next ones can join it.
 //!
 //! A change is answered early only if its reply is certain ([`forecast`]). If it still fails, for example on a bad
 //! disk, the next fsync or close of the file reports the error ([`failures`]), and changes that build on it are not
@@ -12,11 +12,12 @@
 //! lost, like the page cache of a host that crashes: about 400 ms of changes at most ([`queue`]).
 //!
 //! ```text
-//!   a change whose answer is certain    forecast → job → queue → perform → repeat → the layer below
+//!   a change whose answer is certain    forecast → job → queue → batch → perform → repeat → the layer below
 //!   a lookup or stat of what is known   lookups
 //!   every other request                 pass: dependencies → waits → the layer below → forecast::learning
 //! ```
 
+mod batch;
 mod claims;
 mod dependencies;
 mod early_fds;
@@ -25,7 +26,6 @@ mod forecast;
 mod job;
 mod lookups;
 mod names;
-mod new_files;
 mod numbers;
 mod pass;
 mod perform;
@@ -46,7 +46,7 @@ use bytes::Bytes;
 use mortar_logic::changes::{Change, Changes};
 use mortar_logic::turns::Use;
 use mortar_types::fop::{AckReply, Flush, Ipc, Open, OpenReply, Release};
-use mortar_types::open_flags::{O_ACCMODE, O_EXCL, O_TRUNC};
+use mortar_types::open_flags::{O_ACCMODE, O_EXCL, O_EXEC, O_TRUNC};
 use mortar_types::{
     Abilities, Context, Dict, Exclusivity, Fops, Moment, Outcome, Recalled, Reply, Request, Timespec, Upcall,
     UpcallSink, Value, keys,
@@ -75,8 +75,6 @@ struct Core {
     state: Mutex<WriteBehindState>,
     /// Wakes the sending task because another change may be ready.
     more: Notify,
-    /// Wakes the sending task because a request waits for queued changes.
-    hurry: Notify,
     /// Wakes the changes that wait for room in the queue. Notified whenever a change is done.
     room: Notify,
     /// Wakes the changes that wait for a retry, because a brick may be back.
@@ -112,7 +110,6 @@ impl WriteBehind {
             window_bytes: Box::new(window_bytes),
             state: Mutex::default(),
             more: Notify::new(),
-            hurry: Notify::new(),
             room: Notify::new(),
             is_back: Notify::new(),
             changes: Arc::default(),
@@ -195,7 +192,7 @@ impl Core {
         };
         // A repeated append is searched for from its offset on. That lags if other hosts have appended, and the search
         // would then take an equal line for this one.
-        let lags = matches!(&request, Request::Write(write) if writes.is_some() && !state.known.ends_at(write.gfid, write.offset));
+        let lags = matches!(&request, Request::Write(write) if writes.is_some() && state.known.size(write.gfid) != Some(write.offset));
         if writes == Some(Writes::Waited) || lags {
             return ControlFlow::Continue(request);
         }
@@ -208,19 +205,18 @@ impl Core {
             self.runtime.spawn(Arc::clone(self).claim());
         }
         let Some(answer) = answer else { return ControlFlow::Continue(request) };
-        let EarlyAnswer { mut reply, mut uses, change } = answer;
+        let EarlyAnswer { mut reply, mut uses, change, replaces } = answer;
         if bytes > 0 && writes == Some(Writes::Appended) {
             uses.iter_mut().for_each(|(_, usage)| *usage = Use::Alone);
         }
         let mut kind = match request {
-            Request::Write(_) => {
-                JobKind::Contents { bytes, sent_early: 0, appends: writes == Some(Writes::Appended), fsync: None }
-            }
+            Request::Write(_) => JobKind::Contents { bytes, appends: writes == Some(Writes::Appended) },
+            Request::Rename(_) if replaces => JobKind::Replacement,
             _ => JobKind::Other,
         };
         if let (Reply::CreateReply(reply), Request::Create(create)) = (&mut reply, &mut request) {
             reply.fd = state.files.answer(flags);
-            kind = JobKind::NewFile { fd: reply.fd, first_write: None, fsyncs: Vec::new() };
+            kind = JobKind::NewFile { fd: reply.fd };
             state.failures.opened(reply.stat.gfid, reply.fd);
             // If the name exists after all, it belongs to another file, which must not be opened.
             create.flags |= O_EXCL;
@@ -229,7 +225,7 @@ impl Core {
         let ctx = Context { time: Some(time), time_flags, is_unhurried: true, answered, ..ctx.clone() };
         // Tells the brick that the change is already answered and must not be refused for lack of space.
         request.xdata_mut().get_or_insert_default().set(keys::ANSWERED, Value::Int(1));
-        self.take(state, Job { ctx, request, change, kind }, &uses, now);
+        self.take(state, Job::new(ctx, request, change, kind), &uses, now);
         ControlFlow::Break(reply)
     }
 
@@ -242,19 +238,22 @@ impl Core {
         self.may_be_sole.load(Ordering::Relaxed)
     }
 
-    /// Answers an OPEN for writing that is certain to succeed, and queues it. Otherwise returns the request in
-    /// `Continue`. An OPEN for reading is passed on, because the layers below usually answer it without the bricks.
+    /// Answers an OPEN that is certain to succeed, and queues it. Otherwise returns the request in `Continue`. An OPEN for
+    /// reading is passed on unless it would have to wait, because the layers below usually answer it without the bricks.
     fn open(self: &Arc<Self>, ctx: &Context, open: Open) -> ControlFlow<Reply, Request> {
-        let is_for_writing = open.flags & O_ACCMODE != 0 && open.flags & O_TRUNC == 0;
-        if !is_for_writing || ctx.is_internal() || !self.may_be_sole.load(Ordering::Relaxed) {
+        if open.flags & (O_TRUNC | O_EXEC) != 0 || ctx.is_internal() || !self.may_be_sole.load(Ordering::Relaxed) {
             return ControlFlow::Continue(open.into());
         }
         let (now, mut state) = (Instant::now(), self.state.lock());
         let state = &mut *state;
-        if (self.window_bytes)() == 0
+        let is_certain = match open.flags & O_ACCMODE {
+            0 => state.queue.is_used(&InodeOrName::Inode(open.gfid)) && state.known.may_read(ctx, open.gfid, now),
+            _ => state.known.may_write(ctx, open.gfid, now),
+        };
+        if !is_certain
+            || (self.window_bytes)() == 0
             || self.child.sole() == Exclusivity::Nowhere
             || !state.queue.has_room(now)
-            || !state.known.may_write(ctx, open.gfid, now)
         {
             return ControlFlow::Continue(open.into());
         }
@@ -263,7 +262,7 @@ impl Core {
         // Later requests for the file wait until it is open.
         let uses = [(InodeOrName::Inode(open.gfid), Use::Alone)];
         let ctx = Context { is_unhurried: true, ..ctx.clone() };
-        let job = Job { ctx, request: open.into(), change: Change::default(), kind: JobKind::Open { fd } };
+        let job = Job::new(ctx, open.into(), Change::default(), JobKind::Open { fd });
         self.take(state, job, &uses, now);
         ControlFlow::Break(OpenReply { fd, xdata: None }.into())
     }
@@ -285,30 +284,31 @@ impl Core {
         }
     }
 
-    /// Queues a RELEASE behind the file's changes. If the queue is empty, returns the request in `Continue`.
+    /// Queues a RELEASE behind the file's changes. If there are none, returns the request in `Continue`.
     fn close(self: &Arc<Self>, ctx: &Context, release: Release) -> ControlFlow<Reply, Request> {
-        let mut state = self.state.lock();
+        let (inode, mut state) = (InodeOrName::Inode(release.gfid), self.state.lock());
         state.failures.closed(release.gfid, release.fd);
         state.queue.synced_files.closed(release.gfid, release.fd);
-        if state.queue.is_empty() {
+        if !state.queue.is_used(&inode) {
             return ControlFlow::Continue(release.into());
         }
-        let uses = [(InodeOrName::Inode(release.gfid), Use::Reads)];
-        let ctx = Context { is_unhurried: true, ..ctx.clone() };
-        let job = Job { ctx, request: release.into(), change: Change::default(), kind: JobKind::Other };
-        self.take(&mut state, job, &uses, Instant::now());
-        if state.queue.is_first() {
-            // The CREATE of a closed file need not wait for more contents.
-            self.hurry.notify_one();
+        if state.queue.cancel_open(release.gfid, release.fd) {
+            state.files.forget(release.fd);
+        } else {
+            let ctx = Context { is_unhurried: true, ..ctx.clone() };
+            let job = Job::new(ctx, release.into(), Change::default(), JobKind::Other);
+            self.take(&mut state, job, &[(inode, Use::Reads)], Instant::now());
         }
         ControlFlow::Break(AckReply { xdata: None }.into())
     }
 
     fn take(self: &Arc<Self>, state: &mut WriteBehindState, job: Job, uses: &[(InodeOrName, Use)], now: Instant) {
-        if state.queue.push(job, uses, now) {
+        state.queue.push(job, uses, now);
+        if state.queue.begin_serving() {
             self.runtime.spawn(Arc::clone(self).serve());
+        } else if state.queue.has_ready() {
+            self.more.notify_one();
         }
-        self.more.notify_one();
     }
 
     fn upcall(self: &Arc<Self>, upcall: Upcall) {
@@ -320,7 +320,7 @@ impl Core {
                 // Answer an eviction without waiting for the queue: the brick takes no changes until it has the answer.
                 let is_evicted = what.iter().any(Recalled::is_evicted);
                 if let Some(turn) = self.state.lock().recalled(what).filter(|_| !is_evicted) {
-                    self.hurry.notify_one();
+                    self.more.notify_one();
                     let release = release.clone();
                     self.runtime.spawn(async move {
                         // An answer and a dropped channel mean the same here: the changes are done.

@@ -18,7 +18,7 @@ struct Effects {
     change: Option<Change>,
     opens: Option<Opens>,
     lesson: Option<Lesson>,
-    /// For a lookup or listing with a lesson: the changes that end while it is under way.
+    /// For a lookup, stat or listing with a lesson: the changes that end while it is under way.
     watch: Option<Watch>,
 }
 
@@ -80,9 +80,12 @@ impl Core {
             queue.overlaps(write) || queue.is_late(Instant::now())
         });
         let synced = match request {
-            Request::Fsync(fsync) => self.state.lock().queue.sync_along(fsync, Instant::now()),
+            Request::Fsync(fsync) => {
+                let state = &mut *self.state.lock();
+                state.queue.sync_along(fsync, state.known.size(fsync.gfid), Instant::now())
+            }
             Request::Write(write) => {
-                self.state.lock().queue.synced_files.written(write, Instant::now());
+                self.state.lock().queue.synced_files.written(write);
                 None
             }
             _ => None,
@@ -101,7 +104,8 @@ impl Core {
 
     fn effects_of(&self, ctx: &Context, request: &Request) -> Effects {
         let lesson = if self.is_ever_alone() { Lesson::of(ctx, request) } else { None };
-        let watch = matches!(lesson, Some(Lesson::Found { .. } | Lesson::Listed { .. })).then(|| self.changes.watch());
+        let looks = matches!(lesson, Some(Lesson::Found { .. } | Lesson::Listed { .. } | Lesson::Seen { .. }));
+        let watch = looks.then(|| self.changes.watch());
         Effects { change: Change::of(request), opens: Opens::of(request), lesson, watch }
     }
 
@@ -126,8 +130,8 @@ impl Core {
 }
 
 impl WriteBehindState {
-    /// Whether this client has changed a name in the reply to a lookup or listing since it was sent. The forecast knows
-    /// that name better than the reply.
+    /// Whether this client may have changed what the reply to a lookup, stat or listing says since it was sent. The
+    /// forecast must not learn from such a reply.
     fn has_overtaken(&self, lesson: &Lesson, outcome: &Outcome<Reply>, watch: &Watch) -> bool {
         let look = watch.look();
         if look.is_quiet() && self.queue.is_empty() {
@@ -139,6 +143,7 @@ impl WriteBehindState {
         };
         match (lesson, outcome) {
             (Lesson::Found { parent, name }, _) => is_changed(*parent, name),
+            (Lesson::Seen { gfid }, _) => !look.is_quiet() || self.queue.is_used(&InodeOrName::Inode(*gfid)),
             (Lesson::Listed { directory }, Ok(Reply::ReaddirpReply(reply))) => {
                 reply.entries.iter().any(|it| !it.stat.gfid.is_null() && is_changed(*directory, &it.entry.name))
             }

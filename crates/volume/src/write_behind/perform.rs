@@ -7,12 +7,13 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use mortar_logic::changes::Change;
-use mortar_types::fop::AckReply;
-use mortar_types::{Belief, DoneAlong, Errno, Failure, Outcome, RecallGuard, Recalled, Reply, Request, Upcall};
+use mortar_types::fop::{AckReply, Rename};
+use mortar_types::{Belief, Errno, Failure, Outcome, RecallGuard, Recalled, Reply, Request, Upcall};
 use tokio::time::Instant;
 
+use super::batch::{Batch, Means};
 use super::failures::FailureKind;
-use super::job::{Job, JobKind};
+use super::job::{Fate, Fsyncs, Job, JobKind};
 use super::numbers::ChangeNumber;
 use super::pass::opened_fd;
 use super::queue::Next;
@@ -47,11 +48,11 @@ impl Core {
         let mut recent = UnderWay::default();
         loop {
             let (is_idle, has_room) = (under_way.is_empty(), recent.has_room());
-            let next = if has_room { self.state.lock().queue.next(Instant::now(), is_idle) } else { Next::Nothing };
+            let next = if has_room { self.next() } else { Next::Nothing };
             match next {
-                Next::Job(number, job) => {
+                Next::Job(number, job, batch) => {
                     recent.0.insert(number, Instant::now());
-                    under_way.push(self.perform(number, job));
+                    under_way.push(self.perform(number, job, batch));
                     // The first poll sends the message, so polling now keeps the changes in order. Requests that
                     // applications wait for come after them.
                     if let std::task::Poll::Ready(Some(number)) = futures::poll!(under_way.next()) {
@@ -69,39 +70,60 @@ impl Core {
                 }
                 next => {
                     gathering = None;
+                    let due = if let Next::Later(due) = next { Some(due) } else { None };
+                    let wake = due.or_else(|| (!has_room).then(|| Instant::now() + LATE_AFTER));
                     tokio::select! {
                         done = under_way.next(), if !is_idle => {
                             if let Some(number) = done {
                                 recent.0.remove(&number);
                             }
                         }
-                        () = self.more.notified(), if has_room && !is_idle => {}
-                        () = self.hurry.notified() => {}
-                        // The resolution of tokio's timers.
-                        () = tokio::time::sleep(Duration::from_millis(1)), if matches!(next, Next::Later) => {}
-                        () = tokio::time::sleep(LATE_AFTER), if !has_room => {}
+                        () = self.more.notified(), if has_room => {}
+                        () = tokio::time::sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
                     }
                 }
             }
         }
     }
 
+    fn next(&self) -> Next {
+        let state = &mut *self.state.lock();
+        state.queue.next(Instant::now(), || {
+            let sets_attributes = self.child.abilities().first_attributes;
+            Means {
+                sets_attributes,
+                changes_names: sets_attributes && !state.failures.has_of_names(),
+                is_followed: false,
+            }
+        })
+    }
+
     /// Sends one change and records its result. Returns its number.
-    async fn perform(&self, number: ChangeNumber, job: Box<Job>) -> ChangeNumber {
-        let Job { ctx, mut request, change, kind } = *job;
+    async fn perform(&self, number: ChangeNumber, job: Box<Job>, batch: Batch) -> ChangeNumber {
+        let Job { ctx, mut request, change, kind, fate, fsyncs } = *job;
         let (bytes, appends) = (kind.bytes(), matches!(kind, JobKind::Contents { appends: true, .. }));
-        let possible = self.state.lock().prepare(number, &mut request, &change);
+        let possible = match fate {
+            Fate::Sent => self.state.lock().prepare(number, &mut request, &change),
+            Fate::Needless => Ok(()),
+            Fate::Fails(errno) => Err(errno.into()),
+            Fate::Carried => unreachable!("a CREATE decides about its followers before they get their turn"),
+        };
         let length = if let Request::Write(write) = &request { write.data.len() } else { 0 };
         let (label, closes, what) = (request.kind().label(), matches!(request, Request::Release(_)), what(&request));
+        let (links, began) = (matches!(request, Request::Link(_)), Instant::now());
         let outcome = match possible {
-            // The file's CREATE has carried all of the data.
-            Ok(()) if matches!(&request, Request::Write(write) if write.data.is_empty()) => {
-                Ok(AckReply { xdata: None }.into())
-            }
+            Ok(()) if fate == Fate::Needless => Ok(AckReply { xdata: None }.into()),
             Ok(()) if closes => self.attempt(&ctx, request, None).await,
             Ok(()) => self.send(Sending { number, ctx: &ctx, change: &change, appends }, request).await,
             Err(failure) => Err(failure),
         };
+        let is_carried = match &outcome {
+            Ok(Reply::CreateReply(reply)) => reply.done.has_contents,
+            outcome => outcome.is_ok(),
+        };
+        if let (Some(rename), false) = (batch.name_back, is_carried) {
+            Box::pin(self.give_name_back(Sending { number, ctx: &ctx, change: &change, appends }, rename)).await;
+        }
         let outcome = outcome.and_then(|reply| match &reply {
             // A short write is a failure, because the application was told that everything is written.
             Reply::WriteReply(reply) if (reply.written as usize) < length => Err(Errno::ENOSPC.into()),
@@ -112,9 +134,11 @@ impl Core {
         self.changes.note(change.clone());
         {
             let mut state = self.state.lock();
-            state.deliver(kind, &change, outcome);
+            state.queue.decide(&batch.followers, if is_carried { Fate::Needless } else { Fate::Sent });
+            state.deliver(&kind, fate, fsyncs, began, outcome);
             if let Some(errno) = failed {
                 state.fail(&change, what, errno);
+                change.inodes[0].filter(|_| links).inspect(|gfid| state.queue.keep_names(*gfid, errno));
             }
             state.queue.end(number, &change, bytes);
             let first = state.queue.first();
@@ -127,6 +151,19 @@ impl Core {
             self.take_back(&change);
         }
         number
+    }
+
+    /// Undoes the renaming of a new file that lacks its contents: a damaged file must not be published. The queued changes
+    /// then go by themselves.
+    async fn give_name_back(&self, sending: Sending<'_>, rename: Rename) {
+        let has_name = self.leads_to(rename.old_parent, &rename.old_name, sending.change.inodes[0]).await;
+        let renamed = match has_name {
+            Ok(true) => self.send(sending, rename.into()).await.map(drop),
+            other => other.map(drop),
+        };
+        if let Err(failure) = renamed {
+            tracing::error!(%failure, "a new file without its contents may have the name that it was to get later");
+        }
     }
 
     /// Invalidates the inodes and names of a failed change in the caches above.
@@ -145,7 +182,7 @@ impl WriteBehindState {
     fn prepare(&mut self, number: ChangeNumber, request: &mut Request, change: &Change) -> Outcome<()> {
         self.files.translate(request)?;
         let contents = match (&request, change.inodes[0]) {
-            (Request::Rename(_), Some(gfid)) => self.failures.of_contents(gfid),
+            (Request::Rename(_) | Request::Link(_), Some(gfid)) => self.failures.of_contents(gfid),
             _ => None,
         };
         match contents.or_else(|| self.failures.of_names(number, change)) {
@@ -154,30 +191,20 @@ impl WriteBehindState {
         }
     }
 
-    /// Gives the outcome of a change to what depends on it: the early fd, the first WRITE and the fsync calls.
-    fn deliver(&mut self, kind: JobKind, change: &Change, outcome: Outcome<Reply>) {
-        match kind {
-            JobKind::NewFile { fd, first_write, fsyncs } => {
-                let done = if let Ok(Reply::CreateReply(reply)) = &outcome { reply.done } else { DoneAlong::NOTHING };
-                if let Some(write) = first_write {
-                    self.queue.took_along(write, done.has_contents);
-                }
-                for fsync in fsyncs {
-                    // An error means that the caller of the fsync has gone.
-                    let _ = fsync.send(done.is_synced);
-                }
-                self.files.made(fd, outcome.and_then(fd_of));
-            }
-            JobKind::Open { fd } => self.files.made(fd, outcome.and_then(fd_of)),
-            JobKind::Contents { fsync: Some(fsync), .. } => {
-                let is_synced = matches!(outcome, Ok(Reply::WriteReply(reply)) if reply.is_synced);
-                if let Some(gfid) = change.inodes[0] {
-                    self.queue.synced_files.carried(gfid, is_synced, Instant::now());
-                }
-                // An error means that the caller of the fsync has gone.
-                let _ = fsync.send(is_synced);
-            }
-            JobKind::Contents { .. } | JobKind::Other => {}
+    /// Gives the outcome of a change to what depends on it: the early fd and the fsync calls.
+    fn deliver(&mut self, kind: &JobKind, fate: Fate, fsyncs: Fsyncs, began: Instant, mut outcome: Outcome<Reply>) {
+        let is_synced = outcome.as_mut().ok().and_then(Reply::is_synced_mut).is_some_and(|is_synced| *is_synced);
+        if matches!(kind, JobKind::Contents { .. }) && !fsyncs.is_empty() {
+            self.queue.synced_files.carried(began, Instant::now());
+        }
+        for (_, fsync) in fsyncs {
+            // An error means that the caller of the fsync has gone.
+            let _ = fsync.send(is_synced);
+        }
+        match *kind {
+            JobKind::NewFile { fd } | JobKind::Open { fd } if fate == Fate::Needless => self.files.forget(fd),
+            JobKind::NewFile { fd } | JobKind::Open { fd } => self.files.made(fd, outcome.and_then(fd_of)),
+            JobKind::Contents { .. } | JobKind::Replacement | JobKind::Other => {}
         }
     }
 

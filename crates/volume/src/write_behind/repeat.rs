@@ -12,7 +12,7 @@ use futures::FutureExt;
 use mortar_logic::changes::Change;
 use mortar_types::fop::{AckReply, Create, Release, Write};
 use mortar_types::open_flags::O_EXCL;
-use mortar_types::{Context, Errno, Failure, Fd, Gfid, Outcome, Reply, Request};
+use mortar_types::{Context, Errno, Failure, Fd, Gfid, Outcome, Reply, Request, Value, keys};
 use tokio::time::Instant;
 
 use super::Core;
@@ -77,9 +77,10 @@ impl Core {
     async fn repeat(&self, sending: Sending<'_>, mut request: Request, mut failure: Failure) -> Outcome<Reply> {
         let (number, mut pause) = (sending.number, PAUSE_FIRST);
         tracing::info!(fop = request.kind().label(), %failure, "a change that was answered waits for the bricks");
-        if let Request::Create(Create { flags, .. }) = &mut request {
-            // The first attempt may have created the file.
+        if let Request::Create(Create { flags, xdata, .. }) = &mut request {
+            // The first attempt may have created the file, and read-only.
             *flags &= !O_EXCL;
+            xdata.get_or_insert_default().set(keys::OVERRIDES_MODE, Value::Uint(1));
         }
         while self.is_for_now(&failure) {
             {
@@ -115,6 +116,7 @@ impl Core {
         let is_made = match (request, errno) {
             (Request::Unlink(_) | Request::Rmdir(_), Errno::ENOENT) => true,
             (Request::Mkdir(r), Errno::EEXIST) => self.leads_to(r.parent, &r.name, wanted).await?,
+            (Request::Link(r), Errno::EEXIST) => self.leads_to(r.new_parent, &r.new_name, wanted).await?,
             (Request::Rename(r), Errno::ENOENT) => self.leads_to(r.new_parent, &r.new_name, wanted).await?,
             _ => false,
         };
@@ -132,7 +134,7 @@ impl Core {
         Ok(AckReply { xdata: None }.into())
     }
 
-    async fn leads_to(&self, parent: Gfid, name: &Bytes, wanted: Option<Gfid>) -> Outcome<bool> {
+    pub(super) async fn leads_to(&self, parent: Gfid, name: &Bytes, wanted: Option<Gfid>) -> Outcome<bool> {
         Ok(effects::named(&*self.child, parent, name).await?.is_some_and(|stat| Some(stat.gfid) == wanted))
     }
 

@@ -1,8 +1,7 @@
-//! Open files that their application syncs after each write, as databases and mail indexes are. The WRITE waits briefly
-//! for its fsync, and both travel in one message ([`mortar_types::ThenSync`]). Bricks count no FSYNC for it.
+//! Which fsyncs may travel in the message of the last WRITE ([`mortar_types::ThenSync`]). Bricks count no FSYNC for it.
 //!
 //! The write stays queued until the disks have it, and requests and recalls that need the file wait as long. So only a
-//! sync that is likely to be quick goes along: that of one small write since the last sync.
+//! sync that is likely to be quick goes along: that of a small file, or of few bytes since the last sync.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -11,97 +10,51 @@ use mortar_types::fop::{Fsync, Write};
 use mortar_types::{Fd, Gfid};
 use tokio::time::Instant;
 
-/// The longest that a write waits for its fsync.
-const HELD_FOR: Duration = Duration::from_millis(1);
-/// The largest write that carries a sync.
-const WRITE_BYTES_MAX: usize = 128 << 10;
+/// The most unsynced bytes of a file whose sync goes along.
+const UNSYNCED_BYTES_MAX: u64 = 256 << 10;
 /// Beside a sync that takes this long, a round trip does not count.
-const SLOW: Duration = Duration::from_millis(50);
-/// How long a file's syncs are sent separately after one was slow, or was not done with its write.
-const RESTS_FOR: Duration = Duration::from_secs(2);
+const SLOW: Duration = Duration::from_millis(100);
+/// After a slow sync, syncs are sent separately for this many times as long.
+const RESTS_TIMES: u32 = 10;
 
-/// The files that were synced and not closed since.
 #[derive(Default)]
-pub(super) struct SyncedFiles(HashMap<Gfid, SyncedFile>);
-
-struct SyncedFile {
-    /// The fd of the last fsync, and when it was called.
-    fd: Fd,
-    synced: Instant,
-    since: WrittenSince,
-    /// The last fsync followed a single write, so the next one is expected to.
-    is_regular: bool,
+pub(super) struct SyncedFiles {
+    /// The open files that were synced: the fd of the last fsync, and the bytes that were written since.
+    files: HashMap<Gfid, (Fd, u64)>,
     rests_until: Option<Instant>,
-}
-
-/// What was written to a file since its last fsync.
-#[derive(Clone, Copy)]
-enum WrittenSince {
-    Nothing,
-    /// One small write through the fd of that fsync, at this time.
-    OneWrite(Instant),
-    More,
-}
-
-impl SyncedFile {
-    /// The time of the one write since the last fsync, if that write may carry a sync.
-    fn carrier(&self, now: Instant) -> Option<Instant> {
-        let WrittenSince::OneWrite(at) = self.since else { return None };
-        self.rests_until.is_none_or(|until| until <= now).then_some(at)
-    }
 }
 
 impl SyncedFiles {
     /// Records a write, whether it is answered early or not.
-    pub(super) fn written(&mut self, write: &Write, now: Instant) {
-        if let Some(file) = self.0.get_mut(&write.gfid) {
-            let fits = write.fd == file.fd && write.data.len() <= WRITE_BYTES_MAX;
-            file.since = match file.since {
-                WrittenSince::Nothing if fits => WrittenSince::OneWrite(now),
-                _ => WrittenSince::More,
-            };
+    pub(super) fn written(&mut self, write: &Write) {
+        if let Some((_, bytes)) = self.files.get_mut(&write.gfid) {
+            *bytes += write.data.len() as u64;
         }
     }
 
-    /// Whether an fsync of the file is likely to come very soon.
-    pub(super) fn expects_fsync(&self, gfid: Gfid, now: Instant) -> bool {
-        let written = self.0.get(&gfid).filter(|file| file.is_regular).and_then(|file| file.carrier(now));
-        written.is_some_and(|at| now.saturating_duration_since(at) < HELD_FOR)
-    }
-
-    /// Records an fsync. Returns whether the write before it may carry it. Both must use one fd, because bricks report
-    /// the failure of a sync through the fd.
-    pub(super) fn synced(&mut self, fsync: &Fsync, now: Instant) -> bool {
+    /// Records an fsync, and returns whether it may go along. `size`: that of the file, if it is known.
+    pub(super) fn synced(&mut self, fsync: &Fsync, size: Option<u64>, now: Instant) -> bool {
         // The anonymous fd is never closed, so its entry would stay.
         if fsync.fd.is_anonymous() {
             return false;
         }
-        let before = self.0.get(&fsync.gfid).filter(|file| file.fd == fsync.fd);
-        let may_carry = before.is_some_and(|file| file.carrier(now).is_some());
-        let file = SyncedFile {
-            fd: fsync.fd,
-            synced: now,
-            since: WrittenSince::Nothing,
-            is_regular: before.is_some_and(|file| matches!(file.since, WrittenSince::OneWrite(_))),
-            rests_until: before.and_then(|file| file.rests_until),
-        };
-        self.0.insert(fsync.gfid, file);
-        may_carry
+        let written = self.files.insert(fsync.gfid, (fsync.fd, 0)).map(|(_, bytes)| bytes);
+        let is_small = written.or(size).is_some_and(|bytes| bytes <= UNSYNCED_BYTES_MAX);
+        is_small && self.rests_until.is_none_or(|until| until <= now)
     }
 
-    /// Records the end of a write that carried a sync. `is_synced`: the bricks have done the sync.
-    pub(super) fn carried(&mut self, gfid: Gfid, is_synced: bool, now: Instant) {
-        if let Some(file) = self.0.get_mut(&gfid)
-            && (!is_synced || now.saturating_duration_since(file.synced) >= SLOW)
-        {
-            file.rests_until = Some(now + RESTS_FOR);
+    /// Records the end of a write that carried a sync.
+    pub(super) fn carried(&mut self, sent: Instant, now: Instant) {
+        let took = now.saturating_duration_since(sent);
+        if took >= SLOW {
+            self.rests_until = Some(now + took * RESTS_TIMES);
         }
     }
 
     /// Forgets the file if `fd` is the one that has synced it last.
     pub(super) fn closed(&mut self, gfid: Gfid, fd: Fd) {
-        if self.0.get(&gfid).is_some_and(|file| file.fd == fd) {
-            self.0.remove(&gfid);
+        if self.files.get(&gfid).is_some_and(|(last, _)| *last == fd) {
+            self.files.remove(&gfid);
         }
     }
 }
@@ -111,38 +64,28 @@ mod tests {
     use super::*;
 
     const FILE: Gfid = Gfid([7; 16]);
-    const FD: Fd = Fd(1);
-
-    /// Writes once through each of `fds`. Returns whether an fsync is expected then, and whether it may go along.
-    fn round(files: &mut SyncedFiles, fds: &[Fd], now: Instant) -> (bool, bool) {
-        for fd in fds {
-            files.written(&Write::new(FILE, *fd, 0, "x"), now);
-        }
-        assert!(!files.expects_fsync(FILE, now + HELD_FOR), "a write waits only briefly");
-        (files.expects_fsync(FILE, now), files.synced(&Fsync { gfid: FILE, fd: FD, datasync: 0, xdata: None }, now))
-    }
+    const FSYNC: Fsync = Fsync { gfid: FILE, fd: Fd(1), datasync: 0, xdata: None };
 
     #[test]
-    fn only_a_single_write_between_two_fsyncs_of_its_fd_carries_one() {
+    fn only_a_sync_of_few_bytes_goes_along() {
         let (mut files, now) = (SyncedFiles::default(), Instant::now());
-        let rounds: [&[Fd]; 6] = [&[FD], &[FD], &[FD], &[FD, FD], &[FD], &[Fd(2)]];
-        assert_eq!(
-            rounds.map(|fds| round(&mut files, fds, now)),
-            [(false, false), (false, true), (true, true), (false, false), (false, true), (false, false)]
-        );
-        files.closed(FILE, FD);
-        assert!(files.0.is_empty());
+        assert!(!files.synced(&FSYNC, None, now), "nobody knows what was written before");
+        for (bytes, goes_along) in [(UNSYNCED_BYTES_MAX, true), (UNSYNCED_BYTES_MAX + 1, false), (1, true)] {
+            files.written(&Write::new(FILE, Fd(2), 0, vec![0; bytes as usize]));
+            assert_eq!(files.synced(&FSYNC, Some(u64::MAX), now), goes_along);
+        }
+        files.closed(FILE, FSYNC.fd);
+        assert!(files.files.is_empty());
+        assert!(files.synced(&FSYNC, Some(UNSYNCED_BYTES_MAX), now));
     }
 
     #[test]
-    fn a_sync_that_was_slow_or_not_done_is_followed_by_a_rest() {
-        for (is_synced, took, rests) in [(true, SLOW / 2, false), (true, SLOW, true), (false, Duration::ZERO, true)] {
+    fn a_slow_sync_is_followed_by_a_rest() {
+        for (took, rests) in [(SLOW / 2, false), (SLOW, true)] {
             let (mut files, now) = (SyncedFiles::default(), Instant::now());
-            round(&mut files, &[FD], now);
-            round(&mut files, &[FD], now);
-            files.carried(FILE, is_synced, now + took);
-            assert_eq!(round(&mut files, &[FD], now + took), (!rests, !rests));
-            assert_eq!(round(&mut files, &[FD], now + took + RESTS_FOR), (true, true));
+            files.carried(now, now + took);
+            assert_eq!(files.synced(&FSYNC, Some(0), now + took), !rests);
+            assert!(files.synced(&FSYNC, Some(0), now + took + took * RESTS_TIMES));
         }
     }
 }

@@ -1,10 +1,11 @@
 //! Tests over a real brick that can be blocked. Needs trusted xattrs below the temporary directory, so it needs root.
 
+mod applications;
 mod away;
+mod batches;
 mod failing;
 mod syncing;
 
-use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
@@ -12,13 +13,12 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use mortar_fakes::local::{DirectConnection, DirectoryBrick};
 use mortar_types::fop::{
-    Create, Fsync, Fsyncdir, Lookup, Mkdir, Open, Opendir, Read, Readdirp, Rename, Rmdir, Setattr, Stat, Unlink, Write,
-    setattr_valid,
+    Create, Fsync, Fsyncdir, Link, Lookup, Mkdir, Open, Opendir, Read, Readdirp, Rename, Rmdir, Setattr, Stat, Unlink,
+    Write, setattr_valid,
 };
 use mortar_types::open_flags::{O_CREAT, O_RDWR};
 use mortar_types::{Along, Dict, Errno, Fd, FopKind, Gfid, Iatt, Pid, RecallGuard, Value, keys};
 use mortar_wire::fop::{send_first_contents, tell_first_contents};
-use proptest::prelude::*;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::*;
@@ -38,6 +38,8 @@ struct Slow {
     flows: Notify,
     /// The brick has read a directory. The reply waits for `flows`.
     listed: Notify,
+    /// A CREATE makes the file, and then fails to write its contents.
+    drops_contents: AtomicBool,
     /// The brick accepts contents with a CREATE, as Mortar's own bricks do.
     takes_sequences: AtomicBool,
 }
@@ -49,7 +51,13 @@ impl Fops for Slow {
         while self.stalled.lock().is_some_and(|stalled| request.gfid() == Some(stalled)) {
             self.flows.notified().await;
         }
-        let sent_along = send_first_contents(&mut request, self.takes_sequences.load(Ordering::SeqCst));
+        if let Request::Create(create) = &mut request
+            && self.drops_contents.load(Ordering::SeqCst)
+        {
+            create.along.contents = None;
+            return self.connection.call(ctx, request).await.and_then(|_| Err(Errno::EDQUOT.into()));
+        }
+        let sent_along = send_first_contents(&mut request, [self.abilities()]);
         if self.fails.load(Ordering::SeqCst) {
             return Err(Errno::ENOSPC.into());
         }
@@ -65,13 +73,18 @@ impl Fops for Slow {
             self.flows.notified().await;
         }
         if let Some(sent) = sent_along {
-            tell_first_contents(&mut reply, sent);
+            tell_first_contents(&mut reply, &sent);
         }
         Ok(reply)
     }
 
     fn subscribe(&self, sink: Arc<dyn UpcallSink>) {
         self.connection.subscribe(sink);
+    }
+
+    fn abilities(&self) -> Abilities {
+        let compounds = self.takes_sequences.load(Ordering::SeqCst);
+        Abilities { compounds, first_attributes: compounds, ..Abilities::NONE }
     }
 
     fn sole(&self) -> Exclusivity {
@@ -108,6 +121,7 @@ impl Setting {
             stalled: Mutex::default(),
             flows: Notify::new(),
             listed: Notify::new(),
+            drops_contents: AtomicBool::new(false),
             takes_sequences: AtomicBool::new(true),
         });
         let behind = WriteBehind::new(Utime::new("utime", false, Arc::clone(&slow) as Arc<dyn Fops>), || WINDOW_BYTES);
@@ -241,7 +255,8 @@ async fn what_a_file_has_on_its_way_fits_into_the_window() {
     let held_up = setting.hold_up().await;
     let (full, other) = (setting.create("a").await.unwrap(), setting.create("b").await.unwrap());
     setting.write(full, &WINDOW).await.unwrap();
-    setting.write(full, b"more than the window").await.unwrap();
+    let beyond = Write::new(full.0, full.1, WINDOW_BYTES as u64, "more than the window");
+    setting.layer.fop(&ctx(), beyond).await.unwrap();
     let mut more = Box::pin(setting.write(full, b"more"));
     assert!(is_waiting(&mut more).await);
     setting.write(other, b"another file").await.unwrap();
@@ -323,7 +338,7 @@ async fn changes_of_a_file_that_wait_become_one() {
     setting.slow.connection.take_kinds();
     drop(held_up);
     setting.behind.all_done().await;
-    assert_eq!(setting.slow.connection.take_kinds(), [FopKind::Create, FopKind::Setattr]);
+    assert_eq!(setting.slow.connection.take_kinds(), [FopKind::Create]);
     let stat = setting.lookup("a").await.unwrap();
     assert_eq!((stat.size, stat.mode & 0o777, stat.mtime.sec), (13, 0o600, 5));
     let read = Read { gfid, fd, offset: 0, size: 99, flags: 0, xdata: None };
@@ -390,228 +405,4 @@ async fn a_caller_that_the_brick_has_not_judged_yet_waits() {
     assert!(is_waiting(&mut creates).await);
     drop(held_up);
     assert_eq!(creates.await.map(drop), Err(Errno::EACCES.into()));
-}
-
-/// One step of an application, on few names.
-#[derive(Clone, Debug)]
-enum Step {
-    Create(usize, usize, bool),
-    Mkdir(usize, usize),
-    Write(usize, u64, u8),
-    Append(usize, u8),
-    Chmod(usize, u32),
-    Rename((usize, usize), (usize, usize)),
-    Unlink(usize, usize),
-    Rmdir(usize, usize),
-    Look(usize, usize),
-    Sync,
-}
-
-const NAMES: [&str; 4] = ["a", "b", "c", "d"];
-
-fn step() -> impl Strategy<Value = Step> {
-    let place = || (0..3_usize, 0..NAMES.len());
-    prop_oneof![
-        4 => (place(), any::<bool>()).prop_map(|((at, name), private)| Step::Create(at, name, private)),
-        1 => place().prop_map(|(at, name)| Step::Mkdir(at, name)),
-        4 => (0..8_usize, 0..3_u64, 1..200_u8).prop_map(|(file, at, bytes)| Step::Write(file, at * 100, bytes)),
-        2 => (0..8_usize, 1..200_u8).prop_map(|(file, bytes)| Step::Append(file, bytes)),
-        2 => (0..8_usize, 0..0o1000_u32).prop_map(|(file, mode)| Step::Chmod(file, mode)),
-        3 => (place(), place()).prop_map(|(old, new)| Step::Rename(old, new)),
-        2 => place().prop_map(|(at, name)| Step::Unlink(at, name)),
-        1 => place().prop_map(|(at, name)| Step::Rmdir(at, name)),
-        2 => place().prop_map(|(at, name)| Step::Look(at, name)),
-        1 => Just(Step::Sync),
-    ]
-}
-
-/// An application and its kernel. Like a kernel, it sends no change that it knows to be impossible.
-struct Application {
-    volume: Arc<dyn Fops>,
-    directories: Vec<Gfid>,
-    files: Vec<(Gfid, Fd)>,
-    names: HashMap<(Gfid, Bytes), (Gfid, bool)>,
-    /// For each inode: the attributes in the reply to its last change.
-    told: HashMap<Gfid, Iatt>,
-}
-
-impl Application {
-    fn new(volume: Arc<dyn Fops>) -> Self {
-        let (files, names, told) = (Vec::new(), HashMap::new(), HashMap::new());
-        Self { volume, directories: vec![Gfid::ROOT], files, names, told }
-    }
-
-    fn place(&self, at: usize, name: usize) -> (Gfid, Bytes) {
-        (self.directories[at % self.directories.len()], Bytes::from_static(NAMES[name].as_bytes()))
-    }
-
-    /// Runs a step. Returns what the application sees, without the values that differ between volumes.
-    async fn step(&mut self, step: &Step) -> Outcome<Option<(u32, u64)>> {
-        let ctx = ctx();
-        let seen = |stat: &Iatt| Some((stat.mode, if stat.is_dir() { 0 } else { stat.size }));
-        match *step {
-            Step::Create(at, name, private) => {
-                let (parent, name) = self.place(at, name);
-                if self.names.contains_key(&(parent, name.clone())) {
-                    return Ok(None);
-                }
-                let (mode, flags) = (if private { 0o600 } else { 0o666 }, O_RDWR | O_CREAT);
-                let request = Create {
-                    parent,
-                    flags,
-                    mode,
-                    umask: 0o22,
-                    name: name.clone(),
-                    along: Along::NOTHING,
-                    xdata: fresh(),
-                };
-                let reply = self.volume.fop(&ctx, request).await?;
-                self.names.insert((parent, name), (reply.stat.gfid, false));
-                self.files.push((reply.stat.gfid, reply.fd));
-                self.told.insert(reply.stat.gfid, reply.stat);
-                Ok(seen(&reply.stat))
-            }
-            Step::Mkdir(at, name) => {
-                let (parent, name) = self.place(at, name);
-                if self.names.contains_key(&(parent, name.clone())) {
-                    return Ok(None);
-                }
-                let request = Mkdir { parent, mode: 0o777, umask: 0o22, name: name.clone(), xdata: fresh() };
-                let reply = self.volume.fop(&ctx, request).await?;
-                self.names.insert((parent, name), (reply.stat.gfid, true));
-                self.directories.push(reply.stat.gfid);
-                Ok(seen(&reply.stat))
-            }
-            Step::Write(file, offset, bytes) if !self.files.is_empty() => {
-                let (gfid, fd) = self.files[file % self.files.len()];
-                let data = Bytes::from(vec![bytes; bytes.into()]);
-                self.told.remove(&gfid);
-                let reply = self.volume.fop(&ctx, Write::new(gfid, fd, offset, data)).await?;
-                Ok(Some((reply.written, 0)))
-            }
-            Step::Append(file, bytes) if !self.files.is_empty() => {
-                let (gfid, _) = self.files[file % self.files.len()];
-                let Ok(reply) = self.volume.fop(&ctx, Stat { gfid, xdata: None }).await else { return Ok(None) };
-                let fd = self.volume.fop(&ctx, Open { gfid, flags: O_RDWR, xdata: None }).await?.fd;
-                let (offset, data) = (reply.stat.size, Bytes::from(vec![bytes; bytes.into()]));
-                let read = Read { gfid, fd, offset: 0, size: 4096, flags: 0, xdata: None };
-                assert_eq!(self.volume.fop(&ctx, read).await?.data.len() as u64, offset);
-                self.told.remove(&gfid);
-                self.volume.fop(&ctx, Write::new(gfid, fd, offset, data)).await?;
-                self.volume.fop(&ctx, Release { gfid, fd, xdata: None }).await?;
-                Ok(seen(&reply.stat))
-            }
-            Step::Chmod(file, mode) if !self.files.is_empty() => {
-                let (gfid, _) = self.files[file % self.files.len()];
-                if !self.names.values().any(|(named, _)| *named == gfid) {
-                    return Ok(None);
-                }
-                let stat = Iatt { mode, ..Iatt::default() };
-                let request = Setattr { gfid, stat, valid: setattr_valid::MODE, xdata: None };
-                let reply = self.volume.fop(&ctx, request).await?;
-                self.told.insert(gfid, reply.post);
-                Ok(seen(&reply.post))
-            }
-            Step::Rename(old, new) => {
-                let (old, new) = (self.place(old.0, old.1), self.place(new.0, new.1));
-                let is_file = |place| self.names.get(place).map(|(_, is_directory)| !is_directory);
-                if old == new || is_file(&old) != Some(true) || is_file(&new) == Some(false) {
-                    return Ok(None);
-                }
-                let request = Rename {
-                    old_parent: old.0,
-                    new_parent: new.0,
-                    old_name: old.1.clone(),
-                    new_name: new.1.clone(),
-                    xdata: None,
-                };
-                self.volume.fop(&ctx, request).await?;
-                let moved = self.names.remove(&old).unwrap();
-                self.told.remove(&moved.0);
-                self.names.insert(new, moved);
-                Ok(None)
-            }
-            Step::Unlink(at, name) => {
-                let (parent, name) = self.place(at, name);
-                if self.names.get(&(parent, name.clone())).is_none_or(|(_, is_directory)| *is_directory) {
-                    return Ok(None);
-                }
-                self.volume.fop(&ctx, Unlink { parent, name: name.clone(), flags: 0, xdata: None }).await?;
-                self.names.remove(&(parent, name));
-                Ok(None)
-            }
-            Step::Rmdir(at, name) => {
-                let (parent, name) = self.place(at, name);
-                let Some((gfid, true)) = self.names.get(&(parent, name.clone())).copied() else { return Ok(None) };
-                self.volume.fop(&ctx, Rmdir { parent, flags: 0, name: name.clone(), xdata: None }).await?;
-                self.names.remove(&(parent, name));
-                self.directories.retain(|known| *known != gfid);
-                Ok(None)
-            }
-            Step::Look(at, name) => {
-                let (parent, name) = self.place(at, name);
-                let request = Lookup { gfid: Gfid::NULL, parent, flags: 0, name, xdata: None };
-                Ok(seen(&self.volume.fop(&ctx, request).await?.stat))
-            }
-            Step::Sync => {
-                let request = Fsyncdir { gfid: Gfid::ROOT, fd: Fd::ANONYMOUS, datasync: 0, xdata: None };
-                let _ = self.volume.fop(&ctx, request).await;
-                Ok(None)
-            }
-            Step::Write(..) | Step::Append(..) | Step::Chmod(..) => Ok(None),
-        }
-    }
-
-    /// Everything below the root.
-    async fn tree(&self) -> Vec<(Vec<usize>, u32, u64, Bytes)> {
-        let (mut tree, mut left) = (Vec::new(), vec![(Gfid::ROOT, Vec::new())]);
-        while let Some((parent, path)) = left.pop() {
-            for (at, name) in NAMES.iter().enumerate() {
-                let name = Bytes::from_static(name.as_bytes());
-                let request = Lookup { gfid: Gfid::NULL, parent, flags: 0, name, xdata: None };
-                let Ok(reply) = self.volume.fop(&ctx(), request).await else { continue };
-                let (stat, path) = (reply.stat, [&path[..], &[at]].concat());
-                if stat.is_dir() {
-                    left.push((stat.gfid, path.clone()));
-                    tree.push((path, stat.mode, 0, Bytes::new()));
-                    continue;
-                }
-                let gfid = stat.gfid;
-                let fd = self.volume.fop(&ctx(), Open { gfid, flags: 0, xdata: None }).await.unwrap().fd;
-                let read = Read { gfid, fd, offset: 0, size: 4096, flags: 0, xdata: None };
-                let data = self.volume.fop(&ctx(), read).await.unwrap().data;
-                tree.push((path, stat.mode, stat.size, data));
-            }
-        }
-        tree
-    }
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
-
-    /// Early answers change neither what an application sees nor the resulting tree, and their attributes are right.
-    #[test]
-    fn answers_are_those_of_the_brick(steps in prop::collection::vec(step(), 1..120), is_alone: bool) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(async {
-            let (early, late) = (Setting::new(), Setting::new());
-            *early.slow.sole.lock() = if is_alone { Exclusivity::Everywhere } else { Exclusivity::Claimed };
-            *late.slow.sole.lock() = Exclusivity::Nowhere;
-            let mut one = Application::new(Arc::clone(&early.layer));
-            let mut other = Application::new(Arc::clone(&late.layer));
-            for step in &steps {
-                prop_assert_eq!(one.step(step).await, other.step(step).await, "{:?}", step);
-            }
-            early.behind.all_done().await;
-            prop_assert!(early.behind.core.state.lock().failures.is_empty());
-            for (gfid, told) in &one.told {
-                let Ok(reply) = early.layer.fop(&ctx(), Stat { gfid: *gfid, xdata: None }).await else { continue };
-                let stat = reply.stat;
-                prop_assert_eq!(Iatt { atime: told.atime, nlink: told.nlink, ..stat }, *told);
-            }
-            prop_assert_eq!(one.tree().await, other.tree().await);
-            Ok(())
-        })?;
-    }
 }

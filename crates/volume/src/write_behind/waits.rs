@@ -24,7 +24,7 @@ impl Core {
     /// Waits until the bricks have done all queued changes, or have been unreachable for `ENDS_AFTER`.
     pub(super) async fn all_done(&self) {
         let Some(Turn { mut come, .. }) = self.state.lock().queue.all() else { return };
-        self.hurry.notify_one();
+        self.more.notify_one();
         let mut away = Duration::ZERO;
         while away < ENDS_AFTER {
             if tokio::time::timeout(REACHABLE_EVERY, &mut come).await.is_ok() {
@@ -44,7 +44,7 @@ impl Core {
         loop {
             let room = self.room.notified();
             {
-                let (now, state) = (Instant::now(), self.state.lock());
+                let (now, mut state) = (Instant::now(), self.state.lock());
                 // Do not wait for a stalled disk that this change may not need. Do not wait either if this client is no
                 // longer the sole client anywhere: the cause may be a brick that does not reply.
                 if state.queue.is_stalled(now) || self.child.sole() == Exclusivity::Nowhere {
@@ -55,8 +55,9 @@ impl Core {
                 if fits && state.queue.has_room(now) {
                     return;
                 }
+                state.queue.hurry_all();
             }
-            self.hurry.notify_one();
+            self.more.notify_one();
             // With a timeout, because the client can stop being the sole client without any change being done.
             let _ = tokio::time::timeout(ALONE_AGAIN, room).await;
         }
@@ -72,7 +73,7 @@ impl Core {
             Wait::ChangesOf(gfid) => self.state.lock().queue.changes_of(gfid),
         };
         let Some(mut turn) = turn else { return Ok(()) };
-        self.hurry.notify_one();
+        self.more.notify_one();
         while tokio::time::timeout(REACHABLE_EVERY, &mut turn.come).await.is_err() {
             if self.state.lock().queue.waits_in_vain(&turn, Instant::now()) {
                 return Err(Errno::ENOTCONN.into());

@@ -1,62 +1,66 @@
 //! The [`FirstContents`] of a CREATE travel as a sequence.
 
-use mortar_types::fop::{Fsync, Write};
-use mortar_types::{Along, Dict, Fd, FirstContents, Reply, Request, Timespec, Value, keys};
+use bytes::Bytes;
+use mortar_types::fop::{Fsync, Setattr, Write};
+use mortar_types::{Abilities, Along, Dict, Fd, FirstAttributes, FirstContents, Reply, Request, Timespec, Value, keys};
 
 use super::Sequence;
 
 /// Bytes of the blocks that `st_blocks` counts.
 const BLOCK_BYTES: u64 = 512;
 
-/// What is sent along with a CREATE.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SentAlong {
-    pub bytes: u64,
-    /// Whether the bricks sync the file to their disks before they reply.
-    pub is_synced: bool,
-}
-
-/// Turns the first contents of a CREATE into a sequence, and returns what is sent along. `None` if there are none, or
-/// if the bricks do not accept sequences; the contents are then removed from the request.
-pub fn send_first_contents(request: &mut Request, takes_sequences: bool) -> Option<SentAlong> {
+/// Turns the first contents of a CREATE into a sequence, and returns them. `None` if there are none, or if one of the
+/// `bricks` would not take them; they are then removed from the request.
+pub fn send_first_contents(
+    request: &mut Request,
+    bricks: impl IntoIterator<Item = Abilities>,
+) -> Option<FirstContents> {
     let Request::Create(create) = request else { return None };
     let Along { contents, closes } = &mut create.along;
-    let FirstContents { data, written_at, syncs: is_synced } = contents.take()?;
-    if !takes_sequences {
+    let contents = contents.take()?;
+    let FirstContents { data, written_at, attributes, syncs } = &contents;
+    if !bricks.into_iter().all(|brick| brick.compounds && (brick.first_attributes || attributes.is_none())) {
         // The contents will be written separately, so the file must stay open.
         *closes = false;
         return None;
     }
     let xdata = create.xdata.as_mut()?;
-    let (gfid, time) = (xdata.get_gfid(keys::GFID_REQ)?, written_at.map(encode_time));
-    let mut of_write = Dict::new();
-    for (key, value) in [(keys::WRITTEN_AT, time), (keys::ANSWERED, xdata.get(keys::ANSWERED).cloned())] {
-        if let Some(value) = value {
-            of_write.set(key, value);
-        }
+    let (gfid, fd) = (xdata.get_gfid(keys::GFID_REQ)?, Fd::ANONYMOUS);
+    let dated = |time: Option<Timespec>| {
+        let values = [(keys::WRITTEN_AT, time.map(encode_time)), (keys::ANSWERED, xdata.get(keys::ANSWERED).cloned())];
+        let values = values.into_iter().filter_map(|(key, value)| Some((key, value?)));
+        Some(values.fold(Dict::new(), |dict, (key, value)| dict.with(key, value)))
+    };
+    let mut after: Vec<Request> = Vec::new();
+    if !data.is_empty() {
+        after.push(Write { xdata: dated(*written_at), ..Write::new(gfid, fd, 0, Bytes::clone(data)) }.into());
     }
-    let bytes = data.len() as u64;
-    let mut after = Vec::new();
-    if bytes > 0 {
-        after.push(
-            Write { gfid, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data, then_sync: None, xdata: Some(of_write) }.into(),
-        );
+    if let Some(&FirstAttributes { stat, valid }) = attributes.as_deref() {
+        after.push(Setattr { gfid, stat, valid, xdata: dated(Some(stat.ctime)) }.into());
     }
-    if is_synced {
-        after.push(Fsync { gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata: None }.into());
+    if *syncs {
+        after.push(Fsync { gfid, fd, datasync: 0, xdata: None }.into());
     }
     if !after.is_empty() {
         xdata.set(keys::SEQUENCE, Sequence::after(after).encode());
     }
-    Some(SentAlong { bytes, is_synced })
+    Some(contents)
 }
 
-/// Updates the reply with what was sent along: the brick's reply describes the file before the write.
-pub fn tell_first_contents(reply: &mut Reply, sent: SentAlong) {
-    if let Reply::CreateReply(reply) = reply {
-        (reply.stat.size, reply.stat.blocks) = (sent.bytes, sent.bytes.div_ceil(BLOCK_BYTES));
-        (reply.done.has_contents, reply.done.is_synced) = (true, sent.is_synced);
+/// Updates the reply with what was sent along: the brick's reply describes the file before that.
+pub fn tell_first_contents(reply: &mut Reply, sent: &FirstContents) {
+    let Reply::CreateReply(reply) = reply else { return };
+    let (FirstContents { data, written_at, attributes, syncs }, stat) = (sent, &mut reply.stat);
+    stat.size = data.len() as u64;
+    stat.blocks = stat.size.div_ceil(BLOCK_BYTES);
+    if let Some(time) = written_at.filter(|_| !data.is_empty()) {
+        (stat.mtime, stat.ctime) = (stat.mtime.max(time), stat.ctime.max(time));
     }
+    if let Some(set) = attributes {
+        stat.set_fields(&set.stat, set.valid);
+        stat.ctime = stat.ctime.max(set.stat.ctime);
+    }
+    (reply.done.has_contents, reply.done.is_synced) = (true, *syncs);
 }
 
 /// The value of [`keys::WRITTEN_AT`]: seconds and nanoseconds, big-endian.
@@ -81,10 +85,11 @@ mod tests {
     use super::*;
 
     const TIME: Timespec = Timespec::new(-5, 999_999_999);
+    const OLDER: Abilities = Abilities { compounds: true, ..Abilities::NONE };
 
     fn create(data: &'static str, syncs: bool) -> Request {
         let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(Gfid::TRASH)));
-        let contents = Some(FirstContents { data: data.into(), written_at: Some(TIME), syncs });
+        let contents = Some(FirstContents { data: data.into(), written_at: Some(TIME), attributes: None, syncs });
         let along = Along { contents, closes: true };
         Create { parent: Gfid::ROOT, flags: 0, mode: 0, umask: 0, name: "f".into(), along, xdata }.into()
     }
@@ -92,7 +97,7 @@ mod tests {
     #[test]
     fn contents_are_written_right_after_the_file_was_made() {
         let mut request = create("hello", false);
-        assert_eq!(send_first_contents(&mut request, true), Some(SentAlong { bytes: 5, is_synced: false }));
+        assert!(send_first_contents(&mut request, [OLDER]).is_some());
         let sequence = Sequence::take(&mut request).unwrap().unwrap();
         let [Request::Write(write)] = &sequence.after[..] else { panic!("{sequence:?}") };
         assert_eq!((write.gfid, write.fd, &write.data[..]), (Gfid::TRASH, Fd::ANONYMOUS, &b"hello"[..]));
@@ -104,23 +109,40 @@ mod tests {
     #[test]
     fn they_are_brought_to_the_disk_when_somebody_asks_for_it() {
         let mut request = create("hello", true);
-        assert_eq!(send_first_contents(&mut request, true), Some(SentAlong { bytes: 5, is_synced: true }));
+        assert!(send_first_contents(&mut request, [OLDER]).is_some());
         let sequence = Sequence::take(&mut request).unwrap().unwrap();
         let [Request::Write(_), Request::Fsync(fsync)] = &sequence.after[..] else { panic!("{sequence:?}") };
         assert_eq!((fsync.gfid, fsync.fd), (Gfid::TRASH, Fd::ANONYMOUS));
     }
 
     #[test]
+    fn attributes_follow_the_write_or_nothing_goes_along() {
+        let with_attributes = || {
+            let mut request = create("hello", true);
+            let Request::Create(Create { along: Along { contents: Some(contents), .. }, .. }) = &mut request else {
+                panic!("no contents")
+            };
+            contents.attributes = Some(Box::default());
+            request
+        };
+        let (today, mut request) = (Abilities { first_attributes: true, ..OLDER }, with_attributes());
+        assert!(send_first_contents(&mut request, [today]).is_some());
+        let after = Sequence::take(&mut request).unwrap().unwrap().after;
+        assert!(matches!(&after[..], [Request::Write(_), Request::Setattr(_), Request::Fsync(_)]), "{after:?}");
+        assert_eq!(send_first_contents(&mut with_attributes(), [today, OLDER]), None);
+    }
+
+    #[test]
     fn an_empty_file_needs_no_sequence() {
         let mut request = create("", false);
-        assert_eq!(send_first_contents(&mut request, true), Some(SentAlong { bytes: 0, is_synced: false }));
+        assert!(send_first_contents(&mut request, [OLDER]).is_some());
         assert_eq!(request.xdata_mut().as_ref().unwrap().iter().count(), 1, "the gfid");
     }
 
     #[test]
     fn bricks_without_sequences_hear_nothing_of_them() {
         let mut request = create("hello", false);
-        assert_eq!(send_first_contents(&mut request, false), None);
+        assert_eq!(send_first_contents(&mut request, [OLDER, Abilities::NONE]), None);
         assert!(matches!(&request, Request::Create(create) if create.along == Along::NOTHING));
         assert_eq!(request.xdata_mut().as_ref().unwrap().iter().count(), 1, "the gfid");
     }
@@ -130,7 +152,10 @@ mod tests {
         let (fd, stat, xdata) = (Fd(1), Iatt::default(), None);
         let mut reply =
             CreateReply { fd, stat, preparent: stat, postparent: stat, done: DoneAlong::NOTHING, xdata }.into();
-        tell_first_contents(&mut reply, SentAlong { bytes: 700, is_synced: true });
+        tell_first_contents(
+            &mut reply,
+            &FirstContents { data: vec![0; 700].into(), syncs: true, ..FirstContents::default() },
+        );
         let Reply::CreateReply(reply) = reply else { panic!("{reply:?}") };
         assert_eq!((reply.stat.size, reply.stat.blocks), (700, 2));
         assert!(reply.done.has_contents && reply.done.is_synced);

@@ -8,7 +8,7 @@ mod reply;
 mod request;
 mod sequence;
 
-pub use first_contents::{SentAlong, decode_time, send_first_contents, tell_first_contents};
+pub use first_contents::{decode_time, send_first_contents, tell_first_contents};
 pub use reply::{RawReply, decode_raw_reply, decode_reply, encode_raw_reply, encode_reply};
 pub use request::{decode_request, encode_request};
 pub use sequence::Sequence;

@@ -6,9 +6,10 @@ use mortar_sys::{Loc, at};
 use mortar_types::fop::{
     Access, AckReply, ChangeReply, Fsetattr, Fstat, Readlink, ReadlinkReply, Setattr, Stat, StatReply, setattr_valid,
 };
-use mortar_types::{Context, Dict, Errno, Iatt, Mdata, Outcome, Timespec, keys};
+use mortar_types::{Context, Dict, Errno, Iatt, Mdata, Outcome, TimeFlags, Timespec, keys};
 use rustix::fs::{Timestamps, UTIME_NOW, UTIME_OMIT};
 
+use crate::store::fops::data::written_at;
 use crate::store::fops::xdata_answers::{Subject, XdataAnswers};
 use crate::tree::Tree;
 use crate::tree::inode::Inode;
@@ -64,7 +65,8 @@ impl Stats<'_> {
     }
 
     pub(crate) fn setattr(&self, ctx: &Context, request: &Setattr) -> Outcome<ChangeReply> {
-        let node = self.tree.node(request.gfid)?;
+        let dated = written_at(ctx, request.xdata.as_ref(), TimeFlags::CTIME);
+        let (ctx, node) = (dated.as_ref().unwrap_or(ctx), self.tree.node(request.gfid)?);
         self.setattr_at(ctx, &node.inode, node.loc(), (&request.stat, request.valid), request.xdata.as_ref())
     }
 

@@ -108,7 +108,7 @@ impl Data<'_> {
     }
 
     pub(crate) fn write(&self, ctx: &Context, request: &Write) -> Outcome<WriteReply> {
-        let earlier = written_at(ctx, request);
+        let earlier = written_at(ctx, request.xdata.as_ref(), TimeFlags::MTIME.or(TimeFlags::CTIME));
         let ctx = earlier.as_ref().unwrap_or(ctx);
         let open = self.tree.files().file(request.gfid, request.fd)?;
         open.check()?;
@@ -220,10 +220,11 @@ fn is_whole(reply: &ReadReply, size: usize) -> bool {
     reply.eof || reply.data.len() >= size
 }
 
-/// The caller's context with the time that the WRITE carries in [`WRITTEN_AT`]; `None` if it carries none.
-fn written_at(ctx: &Context, request: &Write) -> Option<Context> {
-    let time = decode_time(request.xdata.as_ref()?.get(WRITTEN_AT)?)?;
-    Some(Context { time: Some(time), time_flags: TimeFlags::MTIME.or(TimeFlags::CTIME), ..ctx.clone() })
+/// The caller's context with the time that a change carries in [`WRITTEN_AT`], and the times that it moves; `None` if it
+/// carries none.
+pub(super) fn written_at(ctx: &Context, xdata: Option<&Dict>, time_flags: TimeFlags) -> Option<Context> {
+    let time = decode_time(xdata?.get(WRITTEN_AT)?)?;
+    Some(Context { time: Some(time), time_flags, ..ctx.clone() })
 }
 
 fn write_answers(request: Option<&Dict>, open: &OpenFile, is_append: bool) -> Dict {

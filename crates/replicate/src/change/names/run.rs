@@ -47,7 +47,7 @@ impl NameChanges {
         let removed = self.last_names.removed(&request);
         ask_names(&mut request, removed);
         self.last_names.ask_tombstone(&mut request, targets);
-        let sent_along = send_first_contents(&mut request, self.children.takes_compounds(targets));
+        let sent_along = send_first_contents(&mut request, targets.iter().map(|id| self.children.get(id).abilities()));
         // A file that is created with its contents is usually complete. A later write takes the data lock itself.
         let mut bundle = if sent_along.is_some() {
             None
@@ -144,11 +144,15 @@ impl NameChanges {
         }
         if let Some(mut sent) = sent_along {
             // If a copy missed the change, a separate fsync must bring the accusations to the disks.
-            sent.is_synced &= verdict.done == self.children.everybody();
-            if let (true, Reply::CreateReply(reply)) = (sent.is_synced, &reply) {
-                self.unsynced.note_synced(reply.stat.gfid, verdict.done).await;
+            sent.syncs &= verdict.done == self.children.everybody();
+            match &reply {
+                Reply::CreateReply(new) if sent.syncs => self.unsynced.note_synced(new.stat.gfid, verdict.done).await,
+                Reply::CreateReply(new) if sent.attributes.is_some() => {
+                    self.unsynced.note(new.stat.gfid, ChangedAspect::Attributes, verdict.done, &sessions).await;
+                }
+                _ => {}
             }
-            tell_first_contents(&mut reply, sent);
+            tell_first_contents(&mut reply, &sent);
         }
         if let (Reply::CreateReply(reply), Request::Create(create)) = (&mut reply, &request) {
             // A data lock that came along takes all copies for good ones.

@@ -30,6 +30,11 @@ pub(in crate::write_behind) enum Lesson {
         new: (Gfid, Bytes),
         caller: Caller,
     },
+    Linked {
+        parent: Gfid,
+        name: Bytes,
+        caller: Caller,
+    },
     Found {
         parent: Gfid,
         name: Bytes,
@@ -38,6 +43,10 @@ pub(in crate::write_behind) enum Lesson {
         directory: Gfid,
     },
     Written {
+        gfid: Gfid,
+    },
+    /// A STAT or FSTAT.
+    Seen {
         gfid: Gfid,
     },
     /// An OPEN for writing.
@@ -65,6 +74,8 @@ impl Lesson {
                 new: (r.new_parent, r.new_name.clone()),
                 caller,
             },
+            Request::Link(r) => Self::Linked { parent: r.new_parent, name: r.new_name.clone(), caller },
+            Request::Stat(_) | Request::Fstat(_) => Self::Seen { gfid: request.gfid()? },
             Request::Lookup(r) if r.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::UNCACHED_NAME)) => {
                 return None;
             }
@@ -122,6 +133,12 @@ impl Forecast {
                 self.rights.allow(new.0, &reply.postnewparent, caller, now, None);
                 self.rights.change_old(now);
             }
+            (Lesson::Linked { parent, name, caller }, Ok(Reply::EntryReply(reply))) => {
+                self.names.learn(parent, &name, leads(&reply.stat), now);
+                self.rights.allow(parent, &reply.postparent, caller, now, None);
+                self.rights.linked = Some(now);
+            }
+            (Lesson::Seen { .. }, Ok(Reply::StatReply(reply))) => self.writable.see(&reply.stat),
             (Lesson::Found { parent, name }, Ok(Reply::LookupReply(reply))) => {
                 self.names.learn(parent, &name, leads(&reply.stat), now);
             }
@@ -138,7 +155,7 @@ impl Forecast {
             }
             (Lesson::Written { gfid }, Ok(Reply::WriteReply(reply))) if !is_ahead(&reply.post) => {
                 self.written = Some(now);
-                self.take_writes(gfid, reply.post.size, now);
+                self.writable.takes_writes(gfid, reply.post.size, now);
             }
             (Lesson::Written { .. }, Err(_)) => self.written = None,
             (Lesson::Mode, Ok(Reply::ChangeReply(reply))) if !reply.post.is_empty() => self.modes.learn(&reply.post),

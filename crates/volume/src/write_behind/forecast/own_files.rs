@@ -12,7 +12,8 @@ const KNOWN_MAX: usize = 65_536;
 pub(super) struct Made {
     /// The attributes of each file, and when its last change was sent or answered.
     files: HashMap<Gfid, (Iatt, Instant)>,
-    /// A separate table, so that many new files do not evict the directory that they are in.
+    /// A separate table, so that many new files do not evict the directory that they are in. Only the bricks know a
+    /// directory's size, so its changes do not renew its entry.
     directories: HashMap<Gfid, (Iatt, Instant)>,
 }
 
@@ -33,9 +34,9 @@ impl Made {
         self.files.get(&gfid).map(|(stat, _)| *stat)
     }
 
-    /// The file's attributes, but only while the bricks still promise to recall them.
-    pub(super) fn promised_file(&self, gfid: Gfid, now: Instant) -> Option<Iatt> {
-        let (stat, changed) = self.files.get(&gfid)?;
+    /// The inode's attributes, but only while the bricks still promise to recall them.
+    pub(super) fn promised(&self, gfid: Gfid, now: Instant) -> Option<Iatt> {
+        let (stat, changed) = self.files.get(&gfid).or_else(|| self.directories.get(&gfid))?;
         (now.saturating_duration_since(*changed) < PROMISED_FOR).then_some(*stat)
     }
 

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use mortar_types::{Context, Gfid, Iatt};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{ALLOWED_FOR, CreationParameters, KNOWN_MAX, PATTERNS_MAX};
@@ -22,6 +23,8 @@ pub(super) struct Rights {
     root: Option<Instant>,
     /// When the bricks last allowed an existing file to be removed, renamed or opened for writing.
     old_changed: Option<Instant>,
+    /// When the bricks last gave a file a further name.
+    pub(super) linked: Option<Instant>,
 }
 
 /// What was learned from the last changes of names in one directory.
@@ -30,8 +33,9 @@ pub(super) struct DirectoryRights {
     caller: Caller,
     allowed: Instant,
     place: Stickiness,
-    /// For each set of creation parameters: the attributes that the bricks gave the new inode.
-    pub(super) patterns: Arc<Vec<(CreationParameters, Iatt)>>,
+    /// For each set of creation parameters: the attributes that the bricks gave the new inode. Shared with the
+    /// directories that [inherit](Rights::inherit) them.
+    patterns: Arc<Mutex<Vec<(CreationParameters, Iatt)>>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -74,9 +78,13 @@ impl Stickiness {
 }
 
 impl DirectoryRights {
+    pub(super) fn pattern(&self, asked: CreationParameters) -> Option<Iatt> {
+        self.patterns.lock().iter().find(|(known, _)| *known == asked).map(|(_, stat)| *stat)
+    }
+
     /// The uid that the bricks map the caller to; `None` until they have created an inode for the caller here.
     fn taken_for(&self) -> Option<u32> {
-        self.patterns.last().map(|(_, stat)| stat.uid)
+        self.patterns.lock().last().map(|(_, stat)| stat.uid)
     }
 }
 
@@ -116,6 +124,10 @@ impl Rights {
         is_recent(self.old_changed, now)
     }
 
+    pub(super) fn may_link(&self, now: Instant) -> bool {
+        is_recent(self.linked, now)
+    }
+
     pub(super) fn is_root(&self, ctx: &Context, now: Instant) -> bool {
         ctx.uid == 0 && is_recent(self.root, now)
     }
@@ -145,9 +157,9 @@ impl Rights {
         let place = Stickiness::of(told);
         let known = self.directories.remove(&directory).filter(|known| known.caller == caller);
         let patterns = known.map(|known| known.patterns).unwrap_or_default();
-        let mut known = DirectoryRights { caller, allowed: now, place, patterns };
+        let known = DirectoryRights { caller, allowed: now, place, patterns };
         if let Some((asked, stat)) = pattern {
-            let patterns = Arc::make_mut(&mut known.patterns);
+            let mut patterns = known.patterns.lock();
             patterns.retain(|(known, _)| *known != asked);
             if patterns.len() >= PATTERNS_MAX {
                 patterns.remove(0);
@@ -158,7 +170,7 @@ impl Rights {
     }
 
     /// Gives a new directory the rights and patterns of its parent. It has the same group and the same default ACL, so
-    /// files created in it get the same attributes as those in the parent.
+    /// files get the same attributes in both.
     pub(super) fn inherit(&mut self, parent: Gfid, made: &Iatt) {
         if let Some(parent) = self.directories.get(&parent) {
             let directory = DirectoryRights { place: Stickiness::of(made), ..parent.clone() };

@@ -1,6 +1,7 @@
 //! Changes that a brick would refuse are not answered early. Needs trusted xattrs below the temporary directory, so it
 //! needs root.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 

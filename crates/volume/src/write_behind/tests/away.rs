@@ -22,7 +22,7 @@ impl Setting {
         tokio::time::timeout(PATIENCE, lost).await.expect("the change is sent");
     }
 
-    async fn unlink(&self, name: &'static str) -> Outcome<()> {
+    pub(super) async fn unlink(&self, name: &'static str) -> Outcome<()> {
         let request = Unlink { parent: Gfid::ROOT, name: Bytes::from(name), flags: 0, xdata: None };
         self.layer.fop(&ctx(), request).await.map(drop)
     }
@@ -68,6 +68,43 @@ async fn a_lost_connection_is_no_failure() {
         for name in ["a", "e"] {
             assert_eq!(setting.lookup(name).await, Err(Errno::ENOENT.into()), "{lost:?}");
         }
+    }
+}
+
+/// As git stores an object: a user makes a read-only file, and links it into place.
+#[tokio::test]
+async fn a_read_only_file_is_made_and_linked_although_a_reply_is_lost() {
+    for lost in [FopKind::Create, FopKind::Link] {
+        let (setting, user) = (Setting::new(), Context { uid: 1000, gid: 1000, ..ctx() });
+        let stat = Iatt { mode: 0o777, ..Iatt::default() };
+        let open_to_all = Setattr { gfid: Gfid::ROOT, stat, valid: setattr_valid::MODE, xdata: None };
+        setting.layer.fop(&ctx(), open_to_all).await.unwrap();
+        let store = async |temporary: &'static str, name: &'static str| {
+            let (layer, parent) = (&setting.layer, Gfid::ROOT);
+            let made = layer.fop(&user, create(parent, temporary, 0o444)).await.unwrap();
+            layer.fop(&user, Write::new(made.stat.gfid, made.fd, 0, "object")).await.unwrap();
+            if lost == FopKind::Link {
+                setting.behind.all_done().await;
+            }
+            layer
+                .fop(&user, Link { gfid: made.stat.gfid, new_parent: parent, new_name: name.into(), xdata: None })
+                .await
+                .unwrap();
+            layer.fop(&user, Unlink { parent, name: temporary.into(), flags: 0, xdata: None }).await.unwrap();
+        };
+        store("a", "b").await;
+        setting.lookup("c").await.unwrap_err();
+        setting.behind.all_done().await;
+        setting.slow.connection.cut_before_answer_to(lost);
+        store("a", "c").await;
+        setting.loses_connection().await;
+        setting.slow.connection.mend();
+        tokio::time::timeout(PATIENCE, setting.behind.all_done()).await.expect("all is sent again");
+        assert!(setting.behind.core.state.lock().failures.is_empty(), "{lost:?}");
+        assert_eq!(
+            (setting.contents("c").await, setting.lookup("a").await),
+            ("object".into(), Err(Errno::ENOENT.into()))
+        );
     }
 }
 

@@ -1,6 +1,6 @@
 //! Changes that fail after they were answered.
 
-use mortar_types::fop::{Flush, Link};
+use mortar_types::fop::Flush;
 
 use super::*;
 
@@ -19,7 +19,7 @@ impl Setting {
         (gfid, self.layer.fop(&ctx(), Open { gfid, flags: O_RDWR, xdata: None }).await.unwrap().fd)
     }
 
-    async fn fsync(&self, (gfid, fd): (Gfid, Fd)) -> Outcome<()> {
+    pub(super) async fn fsync(&self, (gfid, fd): (Gfid, Fd)) -> Outcome<()> {
         self.layer.fop(&ctx(), Fsync { gfid, fd, datasync: 0, xdata: None }).await.map(drop)
     }
 

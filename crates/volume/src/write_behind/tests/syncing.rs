@@ -42,7 +42,7 @@ async fn a_write_and_its_fsync_are_one_message() {
 }
 
 #[tokio::test]
-async fn an_fsync_of_two_writes_follows_both() {
+async fn an_fsync_of_two_writes_apart_follows_both() {
     let setting = Setting::new();
     let (gfid, fd) = setting.synced_file().await;
     for offset in [0, 100] {

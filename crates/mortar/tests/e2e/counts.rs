@@ -1,0 +1,54 @@
+//! How many messages real programs cost. The limits leave room for a busy machine, on which kept locks expire; the exact
+//! requests are in `volume::write_behind::tests::batches`.
+
+use anyhow::{Result, ensure};
+use mortar_testkit::messages::Messages;
+use mortar_testkit::needs::{self, Need};
+
+use crate::cluster::{self, SPOOL};
+
+const PROGRAMS: &str = include_str!("../../../../bench/src/programs/programs.sh");
+
+/// A function of the benchmark's script, how many transactions or files it has, and the most messages for each.
+const COUNTS: [(&str, f64, f64); 5] = [
+    ("sqlite_wal", 500.0, 2.5),
+    ("sqlite_select", 1500.0, 0.2),
+    ("copy", 760.0, 3.0),
+    ("commit", 760.0, 4.0),
+    ("clone", 1520.0, 3.3),
+];
+
+fn programs_send_few_messages() -> Result<()> {
+    let lab = cluster::imap0()?;
+    cluster::mount_spool(&lab)?;
+    cluster::both_bricks_written(&lab)?;
+    let (kolab, script) = (lab.host("kolab"), lab.dir().join("programs.sh"));
+    std::fs::write(&script, PROGRAMS)?;
+    let run = |step| {
+        kolab.ok(&format!("mkdir -p {SPOOL}/w && cd {SPOOL}/w && bash {} {step} && stat -f .", script.display()))
+    };
+    run("sqlite_journal")?;
+    for (step, units, limit) in COUNTS {
+        let messages = Messages::count(kolab, lab.host("gfs1"))?;
+        run(step)?;
+        let each = messages.sent()? as f64 / units;
+        println!("{step}: {each:.2} messages each");
+        ensure!(each <= limit, "{step} takes {each:.2} messages each, not at most {limit}");
+    }
+    // A new mount has only what the bricks have.
+    kolab.ok(&format!("umount {SPOOL}; mount {SPOOL}"))?;
+    let differences =
+        kolab.ok(&format!("rsync -ainc --exclude .git --omit-dir-times /usr/include/linux/ {SPOOL}/w/copy"))?;
+    ensure!(differences.is_empty(), "{differences}");
+    kolab.ok(&format!("cd {SPOOL}/w/clone && git fsck && git diff --exit-code HEAD"))?;
+    cluster::bricks_are_identical(&lab)
+}
+
+#[test]
+fn real_programs_send_few_messages() {
+    let programs = [("sqlite3", "sqlite3"), ("rsync", "rsync"), ("git", "git"), ("nft", "nftables")];
+    let wanted = [&needs::LAB[..], &programs.map(|(name, package)| Need::Program(name, package))].concat();
+    if needs::met("real_programs_send_few_messages", &wanted) {
+        cluster::must(programs_send_few_messages());
+    }
+}
