@@ -3,8 +3,8 @@
 //! Both work every 5 ms: the writer appends and syncs, the reader opens and reads. A fault hits `gfs2`, later it is taken
 //! back; the longest single operation in the time after each is what an application felt. Prints a table.
 //! `MORTAR_STALLS_ROUNDS` rounds of each fault (1), `MORTAR_STALLS_FAULTS=kill,cut,stop,host` for some of them only;
-//! `MORTAR_STALLS_STRICT=1` holds us to the limits in the table, which only says something on a machine that does nothing
-//! else. The ignored test measures GlusterFS.
+//! `MORTAR_STALLS_MARGIN_MS` is what the machine may add to the limits in the table: little if it does nothing else, as
+//! in `.ci/run`. The ignored test measures GlusterFS.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
@@ -24,8 +24,8 @@ use crate::cluster::{self, SPOOL, System, Systems};
 const PERIOD: Duration = Duration::from_millis(5);
 /// Number of files that the reader reads in turn.
 const FILES: usize = 20;
-/// The stall limit without `MORTAR_STALLS_STRICT`: enough for a busy machine, and still far below GlusterFS's 42 s.
-const LOOSE: Duration = Duration::from_secs(15);
+/// The margin beside other tests: enough for a busy machine, and still far below GlusterFS's 42 s.
+const BUSY_MARGIN: Duration = Duration::from_secs(15);
 /// How long an operation may hang before it counts as lost; for GlusterFS its ping timeout and what follows it.
 const HANG: Duration = Duration::from_secs(60);
 const THEIR_HANG: Duration = Duration::from_secs(100);
@@ -314,7 +314,8 @@ fn print(name: &str, rounds: usize, rows: &[(Fault, Row)]) {
 
 fn stalls(systems: Systems) -> Result<()> {
     let rounds = std::env::var("MORTAR_STALLS_ROUNDS").ok().and_then(|rounds| rounds.parse().ok()).unwrap_or(1);
-    let strict = std::env::var("MORTAR_STALLS_STRICT").is_ok_and(|value| value == "1");
+    let margin = std::env::var("MORTAR_STALLS_MARGIN_MS").ok().and_then(|margin| margin.parse().ok());
+    let margin = margin.map_or(BUSY_MARGIN, Duration::from_millis);
     let rows = measure(systems, rounds)?;
     print(if systems.servers == System::Mortar { "Mortar" } else { "GlusterFS" }, rounds, &rows);
     if systems != Systems::OURS {
@@ -324,7 +325,7 @@ fn stalls(systems: Systems) -> Result<()> {
         for (what, (writer, reader), limit) in
             [("happens", row.fault, fault.limit()), ("is taken back", row.back, RETURN_LIMIT)]
         {
-            let limit = if strict { limit } else { LOOSE };
+            let limit = limit + margin;
             let longest = writer.max(reader);
             ensure!(longest <= limit, "{}: {longest:?} when it {what}, at most {limit:?}", fault.words());
         }
