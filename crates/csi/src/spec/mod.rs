@@ -7,6 +7,8 @@ mod common;
 mod controller;
 mod identity;
 mod node;
+#[cfg(test)]
+mod tests;
 
 pub use common::*;
 pub use controller::*;
