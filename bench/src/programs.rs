@@ -13,7 +13,7 @@ use mortar_testkit::messages::Messages;
 use crate::link::SlowLink;
 use crate::system::{SPOOL, System};
 use crate::usage;
-use table::{Cost, Costs};
+use table::{Costs, RunCost};
 
 const USERS: &str = "anna berta clara dora";
 /// Makes, reads and removes a file twenty times a second.
@@ -23,7 +23,7 @@ while True:
 
 /// One step of a program's run.
 #[derive(Clone, Copy)]
-enum Step {
+enum RunStep {
     /// A function of `programs.sh` that prepares or checks.
     Untimed(&'static str),
     /// The name of a row, and the function that is measured for it.
@@ -32,9 +32,9 @@ enum Step {
     Cyrus,
 }
 
-use Step::{Timed, Untimed};
+use RunStep::{Timed, Untimed};
 
-const PROGRAMS: [(&str, &[Step]); 7] = [
+const PROGRAMS: [(&str, &[RunStep]); 7] = [
     (
         "sqlite",
         &[
@@ -67,7 +67,7 @@ const PROGRAMS: [(&str, &[Step]); 7] = [
     ("tar", &[Untimed("pack"), Timed("tar -x", "unpack"), Untimed("check_unpacked"), Timed("rm -rf", "remove")]),
     ("python", &[Timed("Python environment", "environment")]),
     ("dovecot", &[Untimed("dovecot_folders"), Timed("Dovecot: 50 mails", "dovecot")]),
-    ("cyrus", &[Step::Cyrus]),
+    ("cyrus", &[RunStep::Cyrus]),
 ];
 
 #[derive(clap::Args)]
@@ -121,14 +121,14 @@ impl Site {
     }
 
     /// Takes a step in the round's folder. Returns its row and cost, if it is timed.
-    fn take(&self, step: Step, round: usize) -> Result<Option<(&'static str, Cost)>> {
+    fn take(&self, step: RunStep, round: usize) -> Result<Option<(&'static str, RunCost)>> {
         let (kolab, folder) = (self.lab.host("kolab"), format!("{}/programs{round}", self.system.folder()));
         kolab.ok(&format!("mkdir -p {folder}"))?;
         let line = |words: &str| format!("cd {folder} && bash {}/programs.sh {words}", self.lab.dir().display());
         match step {
             Untimed(function) => kolab.ok(&line(function)).map(|_| None),
             Timed(row, function) => Ok(Some((row, self.measure(&line(function))?))),
-            Step::Cyrus => {
+            RunStep::Cyrus => {
                 kolab.ok(&format!("mkdir {folder}/cyrus"))?;
                 cyrus::start(kolab, &format!("{folder}/cyrus"), USERS)?;
                 let cost = self.measure(&line(&format!("cyrus {} {USERS}", cyrus::LMTP)));
@@ -139,14 +139,14 @@ impl Site {
     }
 
     /// The cost of a line until the servers have all of its changes, for which `stat -f` waits on Mortar.
-    fn measure(&self, line: &str) -> Result<Cost> {
+    fn measure(&self, line: &str) -> Result<RunCost> {
         let kolab = self.lab.host("kolab");
         kolab.ok("sync")?;
         let messages = Messages::count(kolab, self.lab.host("gfs1"))?;
         let round_trips = || self.link.as_ref().map(SlowLink::round_trips);
         let (round_trips_before, busy_before, begun) = (round_trips(), usage::of_machine()?, Instant::now());
         kolab.ok(&format!("{line} && stat -f ."))?;
-        Ok(Cost {
+        Ok(RunCost {
             seconds: begun.elapsed().as_secs_f64(),
             processor_seconds: (usage::of_machine()? - busy_before).as_secs_f64(),
             round_trips: round_trips().zip(round_trips_before).map(|(now, before)| (now - before) as f64),
@@ -171,7 +171,7 @@ pub(crate) fn compare(
         for (name, steps) in programs.clone() {
             eprintln!("round {} of {}: {name}", round + 1, options.rounds);
             for site in sites.iter().cycle().skip(round).take(sites.len()) {
-                let take = |step: &Step| -> Result<()> {
+                let take = |step: &RunStep| -> Result<()> {
                     if let Some((row, cost)) = site.take(*step, round)? {
                         costs.add(row, site.system, round, cost);
                     }

@@ -10,7 +10,7 @@ use crate::report::median;
 use crate::system::System;
 
 #[derive(Clone, Copy, Serialize)]
-pub(super) struct Cost {
+pub(super) struct RunCost {
     pub(super) seconds: f64,
     /// From the client to the first server.
     pub(super) messages: f64,
@@ -21,11 +21,11 @@ pub(super) struct Cost {
 }
 
 /// One of the figures of a cost.
-type Figure = fn(&Cost) -> Option<f64>;
+type Figure = fn(&RunCost) -> Option<f64>;
 
 /// The costs of one program, by system and round. A run that has failed is missing.
 #[derive(Default)]
-struct Runs(BTreeMap<System, BTreeMap<usize, Cost>>);
+struct Runs(BTreeMap<System, BTreeMap<usize, RunCost>>);
 
 impl Runs {
     fn median(&self, system: System, figure: Figure) -> Option<f64> {
@@ -44,7 +44,7 @@ impl Runs {
 pub(super) struct Costs(Vec<(&'static str, Runs)>);
 
 impl Costs {
-    pub(super) fn add(&mut self, row: &'static str, system: System, round: usize, cost: Cost) {
+    pub(super) fn add(&mut self, row: &'static str, system: System, round: usize, cost: RunCost) {
         let at = self.0.iter().position(|(name, _)| *name == row).unwrap_or_else(|| {
             self.0.push((row, Runs::default()));
             self.0.len() - 1
@@ -110,7 +110,7 @@ mod tests {
     fn the_mean_is_geometric_and_needs_every_program() {
         let mut costs = Costs::default();
         let mut add = |row, system, seconds| {
-            costs.add(row, system, 0, Cost { seconds, messages: 0.0, round_trips: None, processor_seconds: 0.0 });
+            costs.add(row, system, 0, RunCost { seconds, messages: 0.0, round_trips: None, processor_seconds: 0.0 });
         };
         for (row, theirs) in [("one", 2.0), ("two", 8.0)] {
             add(row, System::Mortar, 1.0);
