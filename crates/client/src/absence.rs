@@ -10,6 +10,8 @@ pub(super) const RESTARTS_WITHIN: Duration = Duration::from_secs(3);
 pub(super) struct Absence {
     /// When the brick was last heard.
     pub(super) since: Instant,
+    /// When it certainly ran for the last time. That is much earlier if this client was idle or stood still.
+    pub(super) alive_at: Instant,
     /// At some time since, its host did not answer.
     pub(super) was_silent: bool,
     pub(super) back: Option<Instant>,
@@ -31,7 +33,7 @@ mod tests {
     fn silence_is_awaited_for_the_timeout_and_a_refusal_for_a_moment() {
         let (since, seconds) = (Instant::now(), Duration::from_secs);
         let awaited = |was_silent, back: Option<u64>, now| {
-            let absence = Absence { since, was_silent, back: back.map(|back| since + seconds(back)) };
+            let absence = Absence { since, alive_at: since, was_silent, back: back.map(|back| since + seconds(back)) };
             absence.is_awaited(seconds(42), since + seconds(now))
         };
         assert!(awaited(true, None, 41) && !awaited(true, None, 42));

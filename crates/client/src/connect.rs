@@ -284,6 +284,8 @@ impl Step {
             frame_timeout: options.frame_timeout,
             gather: options.gather,
             watched_for: options.believes.unwrap_or_default(),
+            // Shows that the brick has lived long enough to commit the last change.
+            proven_for: mortar_types::COMMITTED_AFTER * 3 / 2,
             low_port: options.low_port,
             ..rpc::ConnectOptions::default()
         };

@@ -66,9 +66,10 @@ impl Unsynced {
             }
             return Ok(());
         }
+        // The reply proves only that the brick ran when the request was sent.
         let committed_after = self.backlog.committed_after(now);
-        drop_committed(&mut self.changed, |at| now >= *at + committed_after);
-        drop_committed(&mut self.named, |(_, at)| now >= *at + committed_after);
+        drop_committed(&mut self.changed, |at| used.began >= *at + committed_after);
+        drop_committed(&mut self.named, |(_, at)| used.began >= *at + committed_after);
         let named = match &*reply {
             Reply::EntryReply(made) => Some(made.stat.gfid),
             Reply::RenameReply(renamed) => Some(renamed.stat.gfid),

@@ -104,6 +104,8 @@ struct LinkState {
     answer_lost: bool,
     /// When the brick was last found silent, ms.
     silent: Option<u64>,
+    /// When the client began to stand still, ms, until the brick has answered a later request.
+    unproven_since: Option<u64>,
 }
 
 #[derive(Clone, Copy)]
@@ -133,6 +135,7 @@ impl Link {
             connecting: false,
             answer_lost: false,
             silent: None,
+            unproven_since: None,
         };
         let link = Arc::new(Self {
             name: format!("v-client-{}", brick.id),
@@ -207,6 +210,7 @@ impl Link {
     pub fn stand_still(self: &Arc<Self>, with_host: bool) {
         self.note(5, || format!("the client stands still, with its host: {with_host}"));
         self.standstill.set(true);
+        self.state.lock().unproven_since.get_or_insert_with(|| self.net.now_ms());
         self.to.hold();
         self.from.hold();
         if !with_host {
@@ -438,7 +442,7 @@ impl Link {
             if state.session != Some(session) {
                 return false;
             }
-            state.up = true;
+            (state.up, state.unproven_since) = (true, None);
             self.first_up.get_or_init(|| self.net.now_ms());
         }
         self.note(4, || "is up".to_owned());
@@ -507,7 +511,10 @@ impl Link {
         }
         let (link, ctx) = (Arc::clone(self), Context { belief, ..ctx.clone() });
         self.to.send(move || link.arrive(session, call, ctx, request));
-        receiver.await.unwrap_or_else(|_| Err(Errno::ENOTCONN.into()))
+        let proves = self.state.lock().unproven_since.filter(|_| !self.stands_still());
+        let outcome = receiver.await.unwrap_or_else(|_| Err(Errno::ENOTCONN.into()));
+        self.state.lock().unproven_since.take_if(|since| proves == Some(*since) && outcome.is_ok());
+        outcome
     }
 
     /// Handles a request that arrives at the brick.

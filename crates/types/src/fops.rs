@@ -264,6 +264,11 @@ pub trait Fops: Send + Sync + 'static {
         None
     }
 
+    /// For how long the brick behind this layer may have been dead. A client that is idle or stands still notices late.
+    fn unproven_for(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
     /// Whether the brick's daemon has said that the brick does not run. A brick that is merely down may serve other clients.
     fn is_stopped(&self) -> bool {
         false

@@ -221,6 +221,13 @@ impl Fops for BrickClient {
         self.shared.silent.lock().map(|at| at.elapsed())
     }
 
+    fn unproven_for(&self) -> Duration {
+        let alive_at = self.shared.link.load().as_ref().and_then(|link| link.connection.alive_at());
+        alive_at
+            .or_else(|| Some(self.shared.absence.lock().as_ref()?.alive_at))
+            .map_or(Duration::ZERO, |at| at.elapsed())
+    }
+
     fn is_stopped(&self) -> bool {
         // A refused connection proves nothing, because firewalls refuse too.
         matches!(*self.shared.state.borrow(), ConnectionState::Down(ConnectError::NotRunning { .. }))

@@ -155,7 +155,7 @@ impl Shared {
         absence.back = Some(Instant::now());
         let has_booted = session.zip(ready.abilities.disk_session).is_some_and(|(before, now)| before != now);
         if has_booted {
-            self.unsynced.lock().power_cut(absence.since, self.fds.lock().all());
+            self.unsynced.lock().power_cut(absence.alive_at, self.fds.lock().all());
         }
         process != ready.process && (has_booted || !absence.was_silent)
     }

@@ -151,7 +151,8 @@ impl Shared {
         let sink = self.sink.lock();
         if let Some(link) = self.link.load_full().filter(|link| link.generation == generation) {
             let since = Instant::now() - silence.unwrap_or_default();
-            *self.absence.lock() = Some(Absence { since, was_silent: silence.is_some(), back: None });
+            let alive_at = link.connection.alive_at().unwrap_or(since);
+            *self.absence.lock() = Some(Absence { since, alive_at, was_silent: silence.is_some(), back: None });
             self.link.store(None);
             if let Some(own) = link.own_brick() {
                 own.end_all();

@@ -30,7 +30,7 @@ use super::lost::{ANY_INODE, Evidence, Loss, Losses, Rescue};
 use super::torn::{Grown, Mender};
 use crate::changelogs::Changelogs;
 use crate::scheme::{Fds, OpenFd};
-use memory::{Entry, INODES_MAX, Memory};
+use memory::{Entry, INODES_MAX, LostChild, Memory};
 
 /// Limits how many inodes are marked concurrently.
 const MARKED_AT_ONCE: usize = 32;
@@ -84,7 +84,8 @@ impl Unsynced {
         if !matches!(what, ChangedAspect::Name(_)) {
             self.losses.note_changed(gfid);
         }
-        self.memory.note(gfid, what, asked.map(|id, session| done[id].then_some(*session)));
+        let alive_at = self.children.up().iter().map(|id| self.alive_at(id)).min().unwrap_or_else(Instant::now);
+        self.memory.note(gfid, what, asked.map(|id, session| done[id].then_some(*session)), alive_at);
         // A brick that has since lost its power and come back may have been accused before this change was noted.
         if done.iter().any(|id| self.children.disk_session(id) != asked[id])
             && let Some(changes) = self.memory.take(gfid)
@@ -129,12 +130,19 @@ impl Unsynced {
         self.memory.forget_grown(gfid);
     }
 
-    /// Notes when a child went down. Its changes do not count as committed by time that passes after this moment.
+    /// When the child certainly ran for the last time.
+    fn alive_at(&self, id: SubvolId) -> Instant {
+        let now = Instant::now();
+        now.checked_sub(self.children.get(id).unproven_for()).unwrap_or(now)
+    }
+
+    /// Notes that a child is down. Its changes do not count as committed by time that has passed since it last ran.
     pub(crate) fn child_is_lost(&self, id: SubvolId) {
+        let alive_at = self.alive_at(id);
         self.memory.state.lock().disks.lost.entry(id).or_insert_with(|| {
-            let now = Instant::now();
-            self.hand_over_later(id, now);
-            now
+            let noticed = Instant::now();
+            self.hand_over_later(id, noticed);
+            LostChild { noticed, alive_at }
         });
     }
 
@@ -145,7 +153,13 @@ impl Unsynced {
 
     /// Whether a child that is gone may be back soon.
     fn is_awaited(&self, id: SubvolId) -> bool {
-        self.memory.state.lock().disks.lost.get(&id).is_none_or(|lost| lost.elapsed() < crate::missed::AWAITED_FOR)
+        self.memory
+            .state
+            .lock()
+            .disks
+            .lost
+            .get(&id)
+            .is_none_or(|lost| lost.noticed.elapsed() < crate::missed::AWAITED_FOR)
     }
 
     /// Notes that a returned child has been accused of what it may have forgotten.

@@ -75,6 +75,8 @@ pub(super) struct Calls {
     callers: usize,
     last_xid: u32,
     closed: bool,
+    /// When the newest call or ping was sent that the server has answered.
+    pub(super) alive_at: Option<Instant>,
 }
 
 impl Calls {
@@ -118,6 +120,12 @@ impl Calls {
                 return Ok(self.last_xid);
             }
         }
+    }
+
+    /// Takes a call off the table because its reply has come.
+    pub(super) fn take_answered(&mut self, xid: u32) -> Option<Waiter> {
+        self.alive_at = self.alive_at.max(self.waiting.get(&xid).map(|call| call.sent));
+        self.take(xid)
     }
 
     /// Takes a call off the table: its reply has come, or its caller has gone.

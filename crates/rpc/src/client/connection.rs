@@ -45,6 +45,9 @@ pub struct ConnectOptions {
     /// For this long after a reply, the server is watched for silence even with no call in flight, because caches rely
     /// on its promises.
     pub watched_for: Duration,
+    /// For this long after a reply or a callback, a ping now and then keeps [`Connection::alive_at`] recent. No timeout
+    /// applies to these pings.
+    pub proven_for: Duration,
     /// Connect from a port that only root can have, if one is free. Some servers admit no other clients.
     pub low_port: bool,
 }
@@ -65,6 +68,7 @@ impl Default for ConnectOptions {
             user_timeout: Duration::ZERO,
             gather: false,
             watched_for: Duration::ZERO,
+            proven_for: Duration::ZERO,
             low_port: false,
         }
     }
@@ -185,6 +189,12 @@ impl ClientConnection {
     /// Ends the connection; everything outstanding fails.
     pub fn close(&self) {
         self.shared.close();
+    }
+
+    /// The last moment at which the server certainly ran: when the newest request was sent that it has answered. A reply
+    /// may have waited in the socket while this process stood still.
+    pub fn alive_at(&self) -> Option<Instant> {
+        self.shared.calls.lock().alive_at
     }
 
     pub fn is_closed(&self) -> bool {

@@ -20,6 +20,9 @@ use crate::client::connection::{ConnectOptions, Shared};
 use crate::outbox::{Flush, reserve_for_read};
 use crate::socket::ReadHalf;
 
+/// How many pings are sent within [`ConnectOptions::proven_for`].
+const PROBES: u32 = 16;
+
 /// What a connection reports to its owner. Called from the connection's task, so it must not block.
 pub trait Events: Send + Sync + 'static {
     /// The server calls (`GF_CBK_*`); no answer is expected.
@@ -63,6 +66,8 @@ pub(super) async fn run(shared: Arc<Shared>, read: ReadHalf, options: ConnectOpt
         tick: ticks(&liveness),
         liveness,
         answered: None,
+        active: None,
+        probed: since,
         since,
         options,
         events: &*events,
@@ -91,6 +96,10 @@ struct ClientDriver<'a> {
     liveness: Liveness,
     /// When a caller last got a reply.
     answered: Option<Instant>,
+    /// When the server last answered a caller, or called back.
+    active: Option<Instant>,
+    /// When the last ping for [`ConnectOptions::proven_for`] was sent.
+    probed: Instant,
     /// The start of the times that `liveness` is given.
     since: Instant,
     options: ConnectOptions,
@@ -165,17 +174,21 @@ impl ClientDriver<'_> {
     fn receive(&mut self, record: Bytes) -> Result<(), CloseReason> {
         let mut reader = Reader::new(record);
         match Header::decode(&mut reader)? {
-            Header::Call(call) => self.events.callback(call.procedure, reader.into_rest()),
+            Header::Call(call) => {
+                self.active = Some(Instant::now());
+                self.events.callback(call.procedure, reader.into_rest());
+            }
             Header::Reply(reply) => {
                 let outcome = match reply.status {
                     ReplyStatus::Success => Ok(reader.into_rest()),
                     refused => Err(CallError::Refused(refused)),
                 };
-                let waiter = self.shared.calls.lock().take(reply.xid);
+                let waiter = self.shared.calls.lock().take_answered(reply.xid);
                 match waiter {
                     Some(Waiter::Ping) => self.liveness.ponged(),
                     Some(caller) => {
                         self.answered = Some(Instant::now());
+                        self.active = self.answered;
                         caller.answer(outcome);
                     }
                     None => {}
@@ -194,6 +207,7 @@ impl ClientDriver<'_> {
         for waiter in expired {
             waiter.answer(Err(CallError::Timeout));
         }
+        self.probe(now)?;
         let watched_for = self.options.watched_for;
         let is_watched = self.answered.is_some_and(|at| now.saturating_duration_since(at) < watched_for);
         let verdict = self.liveness.tick(now.saturating_duration_since(self.since), callers > 0 || is_watched);
@@ -205,6 +219,17 @@ impl ClientDriver<'_> {
             LivenessVerdict::Ping => self.ping(now),
             LivenessVerdict::Dead => Err(CloseReason::PingTimeout(self.options.ping_timeout)),
         }
+    }
+
+    fn probe(&mut self, now: Instant) -> Result<(), CloseReason> {
+        let proven_for = self.options.proven_for;
+        let is_due =
+            self.active.is_some_and(|at| now < at + proven_for && at.max(self.probed) + proven_for / PROBES <= now);
+        if is_due {
+            self.probed = now;
+            self.shared.ping(now).map_err(|_| CloseReason::Closed)?;
+        }
+        Ok(())
     }
 
     fn ping(&mut self, now: Instant) -> Result<(), CloseReason> {

@@ -572,6 +572,21 @@ async fn a_call_for_which_nobody_waits_waits_for_a_pause_of_the_others() {
 }
 
 #[tokio::test]
+async fn a_server_counts_as_alive_only_when_it_was_asked_and_an_idle_one_is_asked_again() {
+    let running = start(server::Options::default());
+    let (ping_timeout, proven_for) = (Duration::from_secs(2), Duration::from_secs(16));
+    let client =
+        client_with(&running.endpoint, client::ConnectOptions { ping_timeout, proven_for, ..<_>::default() }).await;
+    client.call(SLEEP, &50_u32.to_be_bytes()).await.unwrap();
+    let answered = Instant::now();
+    assert!(client.connection.alive_at().unwrap() <= answered - Duration::from_millis(50));
+    while client.connection.alive_at() < Some(answered) {
+        assert!(answered.elapsed() < proven_for, "no ping has followed");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test]
 async fn an_old_call_fails_and_the_connection_stays() {
     let running = start(server::Options::default());
     let options = client::ConnectOptions {

@@ -195,6 +195,11 @@ impl Fops for LinkHandle {
         Some(std::time::Duration::from_millis(self.0.net.now_ms() - silent))
     }
 
+    fn unproven_for(&self) -> std::time::Duration {
+        let since = self.0.state.lock().unproven_since;
+        std::time::Duration::from_millis(since.map_or(0, |since| self.0.net.now_ms() - since))
+    }
+
     fn is_stopped(&self) -> bool {
         self.0.options.plant == Some(Plant::PresumedStopped) || !self.0.is_silent() && !self.0.brick.is_running()
     }

@@ -16,8 +16,9 @@ impl Unsynced {
         let this = Weak::clone(&self.this);
         tokio::spawn(async move {
             tokio::time::sleep_until(lost + HANDED_OVER_AFTER).await;
-            if let Some(this) =
-                this.upgrade().filter(|this| this.memory.state.lock().disks.lost.get(&id) == Some(&lost))
+            if let Some(this) = this
+                .upgrade()
+                .filter(|this| this.memory.state.lock().disks.lost.get(&id).is_some_and(|it| it.noticed == lost))
             {
                 this.hand_over().await;
             }

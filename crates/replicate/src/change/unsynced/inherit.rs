@@ -37,7 +37,7 @@ impl Unsynced {
         let lost = same.map(|id, _| table.disks.lost.get(&id).copied());
         *self.memory.state.lock() = table;
         for (id, lost) in lost.iter().filter_map(|(id, lost)| Some((id, (*lost)?))) {
-            self.hand_over_later(id, lost);
+            self.hand_over_later(id, lost.noticed);
         }
         self.losses.inherit(&before.losses);
     }

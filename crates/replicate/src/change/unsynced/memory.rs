@@ -48,15 +48,21 @@ impl Entry {
 /// What keeps the children's changes from counting as committed after a minute.
 #[derive(Default)]
 pub(super) struct Disks {
-    /// When each child was lost, until it is back and has been accused of what it may have forgotten. A change that was
-    /// uncommitted at that time stays so.
-    pub(super) lost: HashMap<SubvolId, Instant>,
+    /// Each child that was lost, until it is back and has been accused of what it may have forgotten.
+    pub(super) lost: HashMap<SubvolId, LostChild>,
     pub(super) backlogs: HashMap<SubvolId, Backlog<Instant>>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct LostChild {
+    pub(super) noticed: Instant,
+    /// When it certainly ran for the last time. A change that was uncommitted then stays so.
+    pub(super) alive_at: Instant,
 }
 
 impl Disks {
     fn has_committed(&self, id: SubvolId, changed: Instant, now: Instant) -> bool {
-        let lived_until = self.lost.get(&id).map_or(now, |lost| now.min(*lost));
+        let lived_until = self.lost.get(&id).map_or(now, |lost| now.min(lost.alive_at));
         let backlog = self.backlogs.get(&id).copied().unwrap_or_default();
         lived_until.saturating_duration_since(changed) > backlog.committed_after(lived_until)
     }
@@ -84,10 +90,10 @@ pub(super) struct Memory {
 
 impl UnsyncedTable {
     /// Checks a few inodes and drops the expired ones. This runs for each noted change, so every inode gets its turn.
-    fn forget_old(&mut self, now: Instant) {
+    fn forget_old(&mut self, now: Instant, alive_at: Instant) {
         for _ in 0..LOOKS {
             let Some(gfid) = self.order.pop_front() else { return };
-            let is_old = self.inodes.get(&gfid).is_none_or(|entry| entry.is_done(now, &self.disks));
+            let is_old = self.inodes.get(&gfid).is_none_or(|entry| entry.is_done(alive_at, &self.disks));
             if is_old {
                 self.inodes.remove(&gfid);
             } else if self.inodes.len() > INODES_MAX && gfid != ANY_INODE {
@@ -127,9 +133,10 @@ impl Memory {
         state.disks.backlogs.values().map(|backlog| backlog.committed_after(now)).fold(COMMITTED_AFTER, Duration::max)
     }
 
-    pub(super) fn note(&self, gfid: Gfid, what: ChangedAspect<'_>, by: Sessions) {
+    /// `alive_at`: when all children that seem to be up certainly ran.
+    pub(super) fn note(&self, gfid: Gfid, what: ChangedAspect<'_>, by: Sessions, alive_at: Instant) {
         let (mut state, now) = (self.state.lock(), Instant::now());
-        state.forget_old(now);
+        state.forget_old(now, alive_at);
         let by = state.shared(by);
         let entry = state.entry(gfid, now);
         entry.last = now;
@@ -248,7 +255,7 @@ mod tests {
     }
 
     fn change(memory: &Memory, name: &str, by: [Option<u64>; 2]) {
-        memory.note(DIR, ChangedAspect::Name(&Bytes::from(name.to_owned())), sessions(by));
+        memory.note(DIR, ChangedAspect::Name(&Bytes::from(name.to_owned())), sessions(by), Instant::now());
     }
 
     #[tokio::test]
@@ -304,9 +311,10 @@ mod tests {
             for _ in 0..20 {
                 tokio::time::advance(mortar_types::BACKLOG_REPORT_EVERY).await;
                 memory.note_backlog(slow, began.elapsed());
-                memory.note(Gfid::TRASH, ChangedAspect::Contents, sessions([Some(0), Some(0)]));
+                memory.note(Gfid::TRASH, ChangedAspect::Contents, sessions([Some(0), Some(0)]), Instant::now());
             }
-            memory.state.lock().disks.lost.extend(is_lost.then(|| (slow, Instant::now())));
+            let lost = LostChild { noticed: Instant::now(), alive_at: Instant::now() };
+            memory.state.lock().disks.lost.extend(is_lost.then_some((slow, lost)));
             tokio::time::advance(COMMITTED_AFTER * 5).await;
             assert_eq!(memory.take(DIR).is_some(), is_lost);
         }
@@ -317,10 +325,15 @@ mod tests {
         let memory = Memory::default();
         change(&memory, "old", [Some(0), Some(0)]);
         tokio::time::advance(COMMITTED_AFTER + Duration::from_secs(1)).await;
-        memory.note(Gfid::TRASH, ChangedAspect::Contents, sessions([Some(0), Some(0)]));
+        memory.note(Gfid::TRASH, ChangedAspect::Contents, sessions([Some(0), Some(0)]), Instant::now());
         assert_eq!(memory.take_all().len(), 1);
         for number in 1..2 * INODES_MAX as u128 {
-            memory.note(Gfid(number.to_be_bytes()), ChangedAspect::Contents, sessions([Some(0), Some(0)]));
+            memory.note(
+                Gfid(number.to_be_bytes()),
+                ChangedAspect::Contents,
+                sessions([Some(0), Some(0)]),
+                Instant::now(),
+            );
         }
         assert!(memory.take(ANY_INODE).is_some_and(|dropped| dropped.contents.is_some()));
         assert!(memory.take_all().len() <= INODES_MAX + 1);
