@@ -30,7 +30,7 @@ impl Core {
             return Err(errno.into());
         }
         let effects = self.effects_of(ctx, &request);
-        let (earlier_failure, epoch) = {
+        let (earlier_failure, epoch, overtakes) = {
             let mut state = self.state.lock();
             state.forget_what_changes(&request, effects.change.as_ref());
             let earlier_failure = state.take_failure(&request);
@@ -45,7 +45,9 @@ impl Core {
                 Err(_) if matches!(request, Request::Release(_)) => return Ok(AckReply { xdata: None }.into()),
                 translated => translated?,
             }
-            (earlier_failure, state.known.epoch)
+            let mut parents = effects.change.iter().flat_map(|change| change.names.iter().flatten());
+            let overtakes = parents.any(|(parent, _)| state.queue.is_used(&InodeOrName::Inode(*parent)));
+            (earlier_failure, state.known.epoch, overtakes)
         };
         // The change that carried the fsync is done by now, because the fsync has waited for it.
         if let (Some(synced), None) = (synced_along, earlier_failure)
@@ -53,7 +55,7 @@ impl Core {
         {
             return Ok(ChangeReply { pre: Iatt::default(), post: Iatt::default(), xdata: None }.into());
         }
-        let outcome = match &request {
+        let mut outcome = match &request {
             Request::Lookup(lookup) if !lookup.name.is_empty() => self.look(ctx, request).await,
             Request::Readdirp(_) => self.look(ctx, request).await,
             _ => self.child.call(ctx, request).await,
@@ -63,6 +65,9 @@ impl Core {
             return Err(errno.into());
         }
         self.record(effects, epoch, &outcome);
+        if let (true, Ok(reply)) = (overtakes, &mut outcome) {
+            hide_parents(reply);
+        }
         outcome
     }
 
@@ -209,6 +214,18 @@ impl Opens {
             _ => return None,
         };
         Some(Self { gfid: request.gfid(), flags })
+    }
+}
+
+/// Takes the directories' attributes out of the reply to a change of names. They lack the queued changes that it has
+/// overtaken.
+fn hide_parents(reply: &mut Reply) {
+    match reply {
+        Reply::CreateReply(reply) => reply.postparent = Iatt::default(),
+        Reply::EntryReply(reply) => reply.postparent = Iatt::default(),
+        Reply::ChangeReply(reply) => reply.post = Iatt::default(),
+        Reply::RenameReply(reply) => (reply.postoldparent, reply.postnewparent) = Default::default(),
+        _ => {}
     }
 }
 

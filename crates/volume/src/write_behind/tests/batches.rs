@@ -170,3 +170,15 @@ async fn writes_in_one_place_follow_each_other() {
     let read = Read { gfid, fd, offset: 0, size: 99, flags: 0, xdata: None };
     assert_eq!(setting.layer.fop(&ctx(), read).await.unwrap().data, "2233511466");
 }
+
+/// The mount would cache a link count that lacks the subdirectory.
+#[tokio::test]
+async fn a_change_that_overtakes_a_held_one_tells_nothing_of_their_directory() {
+    let setting = Setting::warm().await;
+    for name in ["a", "b"] {
+        setting.send(Mkdir { parent: Gfid::ROOT, mode: 0o755, umask: 0, name: name.into(), xdata: fresh() }).await;
+    }
+    let reply = setting.layer.fop(&ctx(), create(Gfid::ROOT, "unknown", 0o644)).await.unwrap();
+    assert_eq!(setting.sent().await, [FopKind::Mkdir, CREATE, FopKind::Mkdir]);
+    assert_eq!(reply.postparent, Iatt::default());
+}
