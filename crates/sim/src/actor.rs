@@ -1,6 +1,7 @@
 //! An application: random operations on a few names, each noted in the history.
 
 mod burst;
+mod drafts;
 mod files;
 mod listing;
 pub(crate) mod log;
@@ -89,6 +90,8 @@ pub struct Actor {
     pub writes_log: bool,
     /// Writes many files in a row.
     pub bursts: bool,
+    /// Renames the files that it has just made.
+    pub drafts: bool,
     /// The period (ms) in which the actor does nothing.
     pub rests: Range<u64>,
     /// If this gives the same value before and after an operation, all bricks were reachable throughout.
@@ -120,6 +123,7 @@ impl Actor {
             grows_trees: false,
             writes_log: false,
             bursts: false,
+            drafts: false,
             rests: 0..0,
             steadiness: None,
             home: Gfid::ROOT,
@@ -146,7 +150,7 @@ impl Actor {
             let began = self.stage.net.now_ms();
             let what = self.step().await;
             let took = self.stage.net.now_ms() - began;
-            if !self.bursts {
+            if !self.bursts && !self.drafts {
                 self.stage.delays.note(&self.name, what, began, took);
             }
             if self.stage.bounded_from.lock().is_some_and(|from| began >= from) {
@@ -176,6 +180,9 @@ impl Actor {
         }
         if self.bursts {
             return self.burst_step().await;
+        }
+        if self.drafts {
+            return self.draft_step().await;
         }
         match self.rng.below(100) {
             0..14 => self.create().await,

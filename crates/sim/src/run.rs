@@ -195,13 +195,15 @@ impl Play {
                     tokio::time::sleep(3 * PROMISED_FOR).await;
                 }
             }
-            for (number, application) in [(6, "burst"), (7, "log")].into_iter().filter(|_| self.setup.busy) {
+            let more = [(5, "drafts", self.setup.drafts), (6, "burst", self.setup.busy), (7, "log", self.setup.busy)];
+            for (number, application, _) in more.into_iter().filter(|(.., runs)| *runs) {
                 let (name, number) = (format!("c{at}.{application}"), (at as u64 + 1) * 8 + number);
                 let mut actor = Actor::new(name, Arc::clone(&volume), self.rng.fork(), self.stage.clone(), number);
                 (actor.bursts, actor.writes_log) = (application == "burst", application == "log");
+                actor.drafts = application == "drafts";
                 actor.settle_in(home, at > 0);
-                // A burst is many operations.
-                let times = if actor.bursts { 4 } else { 1 };
+                // Their steps are many operations.
+                let times = if actor.bursts || actor.drafts { 4 } else { 1 };
                 actors.push(tokio::spawn(actor.run(self.setup.operations / times as usize, self.pause_ms() * times)));
             }
             for thread in 0..self.rng.between(1, 2) {

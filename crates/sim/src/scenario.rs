@@ -105,6 +105,8 @@ pub struct Setup {
     pub caches: bool,
     /// On each client, one more application appends to a log that all share, and another one writes many files in a row.
     pub busy: bool,
+    /// On each client, one more application renames, links and removes the files that it has just made.
+    pub drafts: bool,
     /// All clients but the first mount a directory that the first one has made a moment ago, and all work there.
     pub folders: bool,
     /// Clients send contended changes to the lead, which is the first brick of each replica set.
@@ -135,6 +137,7 @@ impl Setup {
         contended: false,
         caches: false,
         busy: false,
+        drafts: false,
         folders: false,
         leads: false,
         unlisted: false,

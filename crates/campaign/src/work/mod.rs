@@ -9,6 +9,7 @@ mod listings;
 mod log;
 mod mail;
 mod pages;
+mod publish;
 pub(crate) mod regrow;
 mod replace;
 mod scramble;
@@ -42,6 +43,7 @@ pub(crate) static WORKS: &[Work] = &[
     copies::WORK,
     log::NEW_LOGS,
     idle_image::WORK,
+    publish::WORK,
 ];
 
 #[derive(Debug)]

@@ -83,9 +83,17 @@ impl Actor {
     pub(super) async fn rename(&mut self) -> &'static str {
         let (old_parent, new_parent) = (self.dir(), self.dir());
         let (old_name, new_name) = (self.name_of(&NAMES), self.name_of(&NAMES));
-        if (old_parent, &old_name) == (new_parent, &new_name) {
-            return "rename";
+        if (old_parent, &old_name) != (new_parent, &new_name) {
+            self.rename_name((old_parent, old_name), (new_parent, new_name)).await;
         }
+        "rename"
+    }
+
+    pub(super) async fn rename_name(
+        &self,
+        (old_parent, old_name): (Gfid, Bytes),
+        (new_parent, new_name): (Gfid, Bytes),
+    ) {
         let target = self.name_in(new_parent, new_name.clone());
         let begun = self.begin(
             || format!("rename {old_parent}/{old_name:?} to {new_parent}/{new_name:?}"),
@@ -99,7 +107,6 @@ impl Actor {
         let has_names = history.has_lost_power()
             && outcome.as_ref().is_ok_and(|reply| reply.stat.nlink != 1 || history.has_named(&target, reply.stat.gfid));
         self.end(begun.perhaps_nothing(has_names), &outcome, |reply| Some(Value::Inode(reply.stat.gfid)));
-        "rename"
     }
 
     pub(super) async fn unlink(&mut self) -> &'static str {
@@ -121,6 +128,12 @@ impl Actor {
     pub(super) async fn link(&mut self) -> &'static str {
         let Some(gfid) = self.rng.pick(&self.files).copied() else { return "link" };
         let (new_parent, new_name) = (self.dir(), self.name_of(&LINK_NAMES));
+        self.link_name(gfid, new_parent, new_name).await;
+        "link"
+    }
+
+    /// Returns whether the link was acknowledged.
+    pub(super) async fn link_name(&self, gfid: Gfid, new_parent: Gfid, new_name: Bytes) -> bool {
         let writes = vec![(self.name_in(new_parent, new_name.clone()), Value::Inode(gfid))];
         let begun = self.begin(|| format!("link {gfid} to {new_parent}/{new_name:?}"), writes).exclusive();
         let outcome = self.fops.fop(&self.ctx(), Link { gfid, new_parent, new_name, xdata: None }).await;
@@ -128,8 +141,7 @@ impl Actor {
             // The limit "Remove against link".
             self.stage.history.note_transient(&begun);
         }
-        self.end(begun, &outcome, |_| None);
-        "link"
+        self.end(begun, &outcome, |_| None)
     }
 
     pub(super) async fn mkdir(&mut self) -> &'static str {

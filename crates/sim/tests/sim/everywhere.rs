@@ -59,6 +59,21 @@ fn mounts_of_a_folder_and_of_the_volume_are_one_file_system() {
 }
 
 #[test]
+fn the_changes_of_a_new_file_travel_as_one_request() {
+    cov_mark::check!(file_is_made_with_its_last_name);
+    cov_mark::check!(removed_file_is_never_made);
+    for faults in ["none", "kill", "outage", "blackout", "pause"] {
+        check(0..4, Setup { drafts: true, ..MOUNTS }, faults);
+    }
+}
+
+/// It notices the loss more than a minute after its last changes, which the disks never had.
+#[test]
+fn a_client_stands_still_while_all_bricks_lose_their_power() {
+    check([40, 96], Setup { scenario: Scenario::Replicate3, drafts: true, ..MOUNTS }, "all");
+}
+
+#[test]
 fn many_writes_in_a_row_and_a_log_of_all_hosts() {
     check(0..6, Setup { busy: true, ..MOUNTS }, "none");
     check(0..6, Setup { busy: true, ..MOUNTS }, "kill");

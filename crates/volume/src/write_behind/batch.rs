@@ -197,6 +197,7 @@ pub(super) fn gather(first: ChangeNumber, create: &mut Job, followers: &[(Change
     taken.iter().for_each(|(_, job)| _ = file.apply(job));
 
     let Some(name) = file.names.first().map(|name| Bytes::clone(name)) else {
+        cov_mark::hit!(removed_file_is_never_made);
         create.fate = Fate::Needless;
         return Batch { followers: taken.iter().map(|(number, _)| *number).collect(), name_back: None };
     };
@@ -204,6 +205,9 @@ pub(super) fn gather(first: ChangeNumber, create: &mut Job, followers: &[(Change
     let (parent, closes, named_at) = (file.parent, file.is_closed, file.named_at);
     let contents = file.contents(create.fsyncs.iter().any(|(covers, _)| *covers <= last));
     create.fsyncs.retain(|(covers, _)| *covers <= last);
+    if named_at.is_some() {
+        cov_mark::hit!(file_is_made_with_its_last_name);
+    }
     create.ctx.time = named_at.or(create.ctx.time);
     let Request::Create(request) = &mut create.request else { return Batch::default() };
     request.along = Along { contents, closes };
