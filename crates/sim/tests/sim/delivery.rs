@@ -41,7 +41,7 @@ fn a_copy_with_an_old_layout_makes_up_the_quorum() {
 fn the_source_of_a_move_brings_no_removed_mail_back() {
     cov_mark::check!(old_source_is_removed_later);
     cov_mark::check!(source_of_a_removed_file_is_removed_later);
-    [5, 6, 11, 44, 58, 77, 82, 116, 123].into_iter().for_each(|seed| check(Setup { seed, ..GROWING }));
+    [0, 58, 63, 77, 83, 106, 116].into_iter().for_each(|seed| check(Setup { seed, ..GROWING }));
 }
 
 #[test]

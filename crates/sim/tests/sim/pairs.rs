@@ -486,7 +486,7 @@ fn a_change_that_no_copy_can_judge_waits_for_the_heal_of_its_directory() {
 #[test]
 fn a_create_that_all_copies_have_made_succeeds_although_they_accuse_each_other() {
     cov_mark::check!(accused_copies_have_all_made_the_change);
-    check([23_020_187]);
+    check_like(23_020_187, [37]);
 }
 
 #[test]
