@@ -48,6 +48,8 @@ pub(super) enum Fate {
     Sent,
     /// It travels with its file's CREATE, whose reply decides.
     Carried,
+    /// It is sent because that CREATE has not confirmed it. An earlier attempt may have made it all the same.
+    Repeated,
     /// The bricks have its effect already, or it has none.
     Needless,
     /// It relies on a change that has failed.

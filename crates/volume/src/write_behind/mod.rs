@@ -306,7 +306,7 @@ impl Core {
         state.queue.push(job, uses, now);
         if state.queue.begin_serving() {
             self.runtime.spawn(Arc::clone(self).serve());
-        } else if state.queue.has_ready() {
+        } else if state.queue.has_news() {
             self.more.notify_one();
         }
     }

@@ -8,7 +8,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use mortar_logic::changes::Change;
 use mortar_types::fop::{AckReply, Rename};
-use mortar_types::{Belief, Errno, Failure, Outcome, RecallGuard, Recalled, Reply, Request, Upcall};
+use mortar_types::{Belief, Errno, Failure, Fd, Outcome, RecallGuard, Recalled, Reply, Request, Upcall};
 use tokio::time::Instant;
 
 use super::batch::{Batch, Means};
@@ -101,13 +101,17 @@ impl Core {
     /// Sends one change and records its result. Returns its number.
     async fn perform(&self, number: ChangeNumber, job: Box<Job>, batch: Batch) -> ChangeNumber {
         let Job { ctx, mut request, change, kind, fate, fsyncs } = *job;
-        let (bytes, appends) = (kind.bytes(), matches!(kind, JobKind::Contents { appends: true, .. }));
+        let (bytes, mut appends) = (kind.bytes(), matches!(kind, JobKind::Contents { appends: true, .. }));
         let possible = match fate {
-            Fate::Sent => self.state.lock().prepare(number, &mut request, &change),
+            Fate::Sent | Fate::Repeated => self.state.lock().prepare(number, &mut request, &change),
             Fate::Needless => Ok(()),
             Fate::Fails(errno) => Err(errno.into()),
             Fate::Carried => unreachable!("a CREATE decides about its followers before they get their turn"),
         };
+        if let (Request::Write(write), Fate::Repeated, true) = (&mut request, fate, appends) {
+            // The anonymous fd writes at the offset, so the bytes are in the file once.
+            (write.fd, appends) = (Fd::ANONYMOUS, false);
+        }
         let length = if let Request::Write(write) = &request { write.data.len() } else { 0 };
         let (label, closes, what) = (request.kind().label(), matches!(request, Request::Release(_)), what(&request));
         let (links, began) = (matches!(request, Request::Link(_)), Instant::now());
@@ -134,7 +138,7 @@ impl Core {
         self.changes.note(change.clone());
         {
             let mut state = self.state.lock();
-            state.queue.decide(&batch.followers, if is_carried { Fate::Needless } else { Fate::Sent });
+            state.queue.decide(&batch.followers, if is_carried { Fate::Needless } else { Fate::Repeated });
             state.deliver(&kind, fate, fsyncs, began, outcome);
             if let Some(errno) = failed {
                 state.fail(&change, what, errno);
@@ -225,6 +229,6 @@ const fn what(request: &Request) -> FailureKind {
     }
 }
 
-fn fd_of(reply: Reply) -> Outcome<mortar_types::Fd> {
+fn fd_of(reply: Reply) -> Outcome<Fd> {
     opened_fd(&reply).ok_or_else(|| Failure::from(Errno::EPROTO))
 }

@@ -270,8 +270,8 @@ impl Queue {
         Some(*self.answered.get(self.held.first()?)? + HELD_FOR)
     }
 
-    pub(super) fn has_ready(&self) -> bool {
-        // The sending task must also learn when the first held change is due.
+    /// Whether the sending task must be woken after a [`Self::push`]: to send, or to learn when the first change is due.
+    pub(super) fn has_news(&self) -> bool {
         !self.ready.is_empty() || self.held.len() == 1
     }
 

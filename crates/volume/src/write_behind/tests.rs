@@ -40,6 +40,8 @@ struct Slow {
     listed: Notify,
     /// A CREATE makes the file, and then fails to write its contents.
     drops_contents: AtomicBool,
+    /// A CREATE writes its contents, but its reply does not say so.
+    hides_contents: AtomicBool,
     /// The brick accepts contents with a CREATE, as Mortar's own bricks do.
     takes_sequences: AtomicBool,
 }
@@ -72,7 +74,7 @@ impl Fops for Slow {
             self.listed.notify_one();
             self.flows.notified().await;
         }
-        if let Some(sent) = sent_along {
+        if let Some(sent) = sent_along.filter(|_| !self.hides_contents.load(Ordering::SeqCst)) {
             tell_first_contents(&mut reply, &sent);
         }
         Ok(reply)
@@ -122,6 +124,7 @@ impl Setting {
             flows: Notify::new(),
             listed: Notify::new(),
             drops_contents: AtomicBool::new(false),
+            hides_contents: AtomicBool::new(false),
             takes_sequences: AtomicBool::new(true),
         });
         let behind = WriteBehind::new(Utime::new("utime", false, Arc::clone(&slow) as Arc<dyn Fops>), || WINDOW_BYTES);

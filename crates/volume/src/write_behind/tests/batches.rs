@@ -182,3 +182,17 @@ async fn a_change_that_overtakes_a_held_one_tells_nothing_of_their_directory() {
     assert_eq!(setting.sent().await, [FopKind::Mkdir, CREATE, FopKind::Mkdir]);
     assert_eq!(reply.postparent, Iatt::default());
 }
+
+/// Distribute answers so when it finds the file of an earlier attempt.
+#[tokio::test]
+async fn changes_that_a_create_has_made_without_saying_so_are_made_once() {
+    let setting = Setting::warm().await;
+    setting.slow.hides_contents.store(true, Ordering::SeqCst);
+    let flags = O_RDWR | O_CREAT | mortar_types::open_flags::O_APPEND;
+    let made = setting.layer.fop(&ctx(), Create { flags, ..create(Gfid::ROOT, "a", 0o644) }).await.unwrap();
+    setting.write((made.stat.gfid, made.fd), b"line").await.unwrap();
+    setting.rename("a", "b").await.unwrap();
+    setting.sent().await;
+    assert_eq!(setting.on_brick("b").await.map(|stat| stat.size), Ok(4));
+    assert!(setting.behind.core.state.lock().failures.is_empty());
+}
