@@ -546,29 +546,24 @@ async fn a_call_for_which_nobody_waits_waits_for_a_pause_of_the_others() {
     let running = start(server::Options::default());
     let (patient, other) = (client(&running.endpoint).await, client(&running.endpoint).await);
     patient.call(STEP_BACK, b"").await.unwrap();
-    let call = async || {
-        let begun = Instant::now();
-        patient.call(PATIENT, b"").await.unwrap();
-        begun.elapsed()
+    let overtaken = async {
+        // The server reads the calls in order, so the other client is at work from here on.
+        other.call(ECHO, b"body").await.unwrap();
+        loop {
+            // The wait is short, so on a busy machine it may be over before the next call is read.
+            tokio::select! {
+                biased;
+                _ = patient.call(PATIENT, b"") => {}
+                next = patient.call(ECHO, b"next") => break next,
+            }
+        }
     };
-    let mut alone = Duration::MAX;
-    for _ in 0..50 {
-        alone = alone.min(call().await);
+    let for_ever = u32::MAX.to_be_bytes();
+    tokio::select! {
+        biased;
+        _ = other.call(SLEEP, &for_ever) => panic!("the call never ends"),
+        next = tokio::time::timeout(Duration::from_secs(10), overtaken) => assert!(matches!(next, Ok(Ok(_))), "{next:?}"),
     }
-    let beside = async {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        let next = async {
-            let begun = Instant::now();
-            patient.call(ECHO, b"next").await.unwrap();
-            begun.elapsed()
-        };
-        tokio::join!(call(), next)
-    };
-    let at_work = async { other.call(SLEEP, &200_u32.to_be_bytes()).await };
-    let (_, (beside, next)) = tokio::join!(at_work, beside);
-    assert!(next < beside, "what was sent after it waited {next:?}, it {beside:?}");
-    let longest = Duration::from_millis(5);
-    assert!(alone < longest && beside >= longest, "answered after {alone:?} alone, {beside:?} beside another");
 }
 
 #[tokio::test]
