@@ -7,7 +7,8 @@ use bytes::Bytes;
 use mortar_logic::distribute::layout::LayoutSlot;
 use mortar_logic::distribute::{linkto, merge, space};
 use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Lookup, LookupReply, Open};
-use mortar_types::{Context, DoneAlong, Errno, Failure, Gfid, Iatt, Outcome, Reply, Request, SubvolId};
+use mortar_types::keys::OVERRIDES_MODE;
+use mortar_types::{Context, Dict, DoneAlong, Errno, Failure, Gfid, Iatt, Outcome, Reply, Request, SubvolId, Value};
 
 use crate::fops::attempts::Attempts;
 use crate::fops::file::Files;
@@ -75,7 +76,7 @@ impl NewFiles {
 
     pub(crate) async fn create(&self, ctx: &Context, mut request: Create) -> Outcome<Reply> {
         let gfid = require_gfid(&mut request.xdata);
-        let (parent, name, flags) = (request.parent, request.name.clone(), request.flags);
+        let (parent, name) = (request.parent, request.name.clone());
         let mut last = Failure::from(Errno::EIO);
         let mut attempts = Attempts::default();
         while let Some(attempt) = attempts.next_for_name(&last).await {
@@ -83,7 +84,7 @@ impl NewFiles {
             let own = (attempt > 0).then_some(gfid);
             let dir = self.directories.get_fresh(ctx, parent, attempt).await?;
             if self.lookups.is_elsewhere(ctx, &dir, &name).await? {
-                return self.open_existing(ctx, parent, &name, flags, own).await;
+                return self.open_existing(ctx, &request, own).await;
             }
             let Some(spot) = self.spot(ctx, dir, &name).await? else { continue };
             let created = self.create_at(ctx, &spot, request.clone(), gfid).await;
@@ -99,11 +100,11 @@ impl NewFiles {
                 Ok(Created::New(reply)) => return Ok(reply.into()),
                 Ok(Created::WithoutContents) => {
                     at.note_full();
-                    return self.open_existing(ctx, parent, &name, flags, Some(gfid)).await;
+                    return self.open_existing(ctx, &request, Some(gfid)).await;
                 }
-                Ok(Created::Exists) => return self.open_existing(ctx, parent, &name, flags, own).await,
+                Ok(Created::Exists) => return self.open_existing(ctx, &request, own).await,
                 Err(failure) if failure.errno == Errno::EEXIST => {
-                    return self.open_existing(ctx, parent, &name, flags, own).await;
+                    return self.open_existing(ctx, &request, own).await;
                 }
                 Ok(Created::Pointer(reply, at)) => return self.open_pointed(ctx, &request, reply, &at).await,
                 Err(failure) if outdated(&failure) => last = failure,
@@ -169,19 +170,13 @@ impl NewFiles {
             return Ok(reply.into());
         }
         self.fds.release(reply.fd);
-        self.open_existing(ctx, parent, name, request.flags, None).await
+        self.open_existing(ctx, request, None).await
     }
 
     /// CREATE of an existing name: opens the file, or fails with EEXIST under O_EXCL. `own`: the gfid with which an
     /// earlier attempt of this request may have made the file; such a file counts as new.
-    async fn open_existing(
-        &self,
-        ctx: &Context,
-        parent: Gfid,
-        name: &Bytes,
-        flags: u32,
-        own: Option<Gfid>,
-    ) -> Outcome<Reply> {
+    async fn open_existing(&self, ctx: &Context, request: &Create, own: Option<Gfid>) -> Outcome<Reply> {
+        let (parent, name, flags) = (request.parent, &request.name, request.flags);
         let must_be_new = flags & O_EXCL != 0;
         if must_be_new && own.is_none() {
             return Err(Errno::EEXIST.into());
@@ -198,7 +193,11 @@ impl NewFiles {
             return Err(Errno::EISDIR.into());
         }
         let (mut stat, postparent) = (entry.reply.stat, entry.reply.postparent);
-        let open = Open { gfid: stat.gfid, flags: flags & !(O_CREAT | O_EXCL), xdata: None };
+        // The maker of a read-only file may write to it.
+        let is_own =
+            own == Some(stat.gfid) || request.xdata.as_ref().is_some_and(|xdata| xdata.contains(OVERRIDES_MODE));
+        let xdata = is_own.then(|| Dict::new().with(OVERRIDES_MODE, Value::Uint(1)));
+        let open = Open { gfid: stat.gfid, flags: flags & !(O_CREAT | O_EXCL), xdata };
         let Reply::OpenReply(opened) = self.files.call(ctx, open.into()).await? else {
             return Err(Errno::EPROTO.into());
         };

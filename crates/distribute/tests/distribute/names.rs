@@ -5,8 +5,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use mortar_distribute::{Distribute, Options};
 use mortar_fakes::local::DirectConnection;
-use mortar_types::fop::{Create, Getxattr, Rmdir};
-use mortar_types::{Along, Context, Errno, FirstContents, Fops, Gfid, Outcome, Reply, Request};
+use mortar_types::fop::{Create, Getxattr, Rmdir, Setattr, setattr_valid};
+use mortar_types::{
+    Along, Context, Dict, Errno, FirstContents, Fops, Gfid, Iatt, Outcome, Reply, Request, Value, keys,
+};
 
 use crate::bricks::{Volume, many};
 use crate::can_run;
@@ -338,6 +340,29 @@ async fn a_file_whose_first_contents_do_not_fit_is_made_on_one_subvolume() {
     let census = volume.census("d");
     assert!(census.values().all(|(files, _)| *files == 1), "{census:?}");
     assert!(census.values().any(|(_, links)| *links == 1), "{census:?}");
+}
+
+#[tokio::test]
+async fn a_repeated_create_opens_its_read_only_file_on_any_subvolume() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(2);
+    let dir = volume.client().mkdir(ROOT, "d").await.unwrap();
+    volume.bricks[0].pretend_free(3);
+    volume.bricks[1].pretend_free(60);
+    let subvolumes = [0, 1].map(|at| volume.bricks[at].connect(&format!("v-client-{at}")) as Arc<dyn Fops>);
+    let layer: Arc<dyn Fops> = Distribute::new("v-dht", subvolumes.to_vec(), Options::default());
+    let stat = Iatt { mode: 0o777, ..Iatt::default() };
+    layer.fop(&Context::default(), Setattr { gfid: dir, stat, valid: setattr_valid::MODE, xdata: None }).await.unwrap();
+    let user = Context { uid: 1000, gid: 1000, ..Context::default() };
+    for name in many(12) {
+        let xdata = Dict::new().with(keys::GFID_REQ, Value::Gfid(Gfid::random()));
+        let (along, xdata) = (Along::NOTHING, Some(xdata.with(keys::OVERRIDES_MODE, Value::Uint(1))));
+        let create = Create { parent: dir, flags: 0o102, mode: 0o444, umask: 0, name: name.into(), along, xdata };
+        let first = layer.fop(&user, create.clone()).await.unwrap().stat.gfid;
+        assert_eq!(layer.fop(&user, create).await.map(|again| again.stat.gfid), Ok(first));
+    }
 }
 
 #[tokio::test]
