@@ -103,7 +103,7 @@ impl Connection {
         match fault {
             Fault::Fail(errno) => return Err(errno.into()),
             Fault::Die => return die(),
-            Fault::None | Fault::DieAfter => {}
+            Fault::None | Fault::DieAfter | Fault::FailAfter(_) => {}
         }
         if !self.finds_what_is_to_be_locked(&request) {
             return Err(Errno::ESTALE.into());
@@ -120,7 +120,7 @@ impl Connection {
             return die();
         }
         wait().await;
-        outcome
+        if let Fault::FailAfter(errno) = fault { Err(errno.into()) } else { outcome }
     }
 }
 

@@ -41,6 +41,8 @@ pub enum Fault {
     Die,
     /// The brick performs the request and dies before it answers.
     DieAfter,
+    /// The brick performs the request and answers with this errno, as after a failed step of a sequence.
+    FailAfter(Errno),
 }
 
 /// One request as it arrived.

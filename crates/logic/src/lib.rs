@@ -4,7 +4,6 @@
 pub mod busy_poll;
 pub mod capacity;
 pub mod changes;
-pub mod compound;
 pub mod distribute;
 pub mod guard;
 pub mod heal;

@@ -85,15 +85,12 @@ impl Changelogs {
     /// (F)XATTROP of `dict` on the copies in `targets`, through the open file where there is one.
     pub(crate) async fn move_counters(
         &self,
-        gfid: Gfid,
-        open: Option<&Arc<OpenFd>>,
+        ctx: &Context,
+        (gfid, open): (Gfid, Option<&Arc<OpenFd>>),
         targets: ChildSet,
         dict: &Dict,
         xdata: Option<&Dict>,
     ) -> Replies {
-        // No caller waits for an unlock: the operations under the lock were answered long ago.
-        let is_unhurried = xdata.is_some_and(|xdata| xdata.contains(keys::UNLOCK_DATA));
-        let ctx = Context { is_unhurried, ..Context::default() };
         self.children
             .each(targets, |id| {
                 let (op, dict, xdata) = (XattropOp::AddArray, Some(dict.clone()), xdata.cloned());
@@ -101,7 +98,7 @@ impl Changelogs {
                     Some(fd) => Fxattrop { gfid, fd, op, dict, xdata }.into(),
                     None => Xattrop { gfid, op, dict, xdata }.into(),
                 };
-                self.children.get(id).call(&ctx, request)
+                self.children.get(id).call(ctx, request)
             })
             .await
     }

@@ -196,13 +196,8 @@ pub const PATH_ACCUSES: &str = "mortar.path-accuses";
 /// Our own brick's SETVOLUME reply: where its directory is, for clients on the same machine (`mortar_sys::brick_place`). Not in the reply of a
 /// brick without contents.
 pub const PLACE: &str = "mortar.place";
-/// On (F)XATTROP: first take a write lock on all contents, without waiting; EAGAIN and nothing done when it is not free.
-/// On CREATE: after the file was made, take the lock and add to its counters. The value is `mortar_logic`'s `DataLock`.
-pub const LOCK_DATA: &str = "mortar.lock-data";
-/// On (F)XATTROP: give the lock of [`LOCK_DATA`] back after the counters have moved (or could not).
-pub const UNLOCK_DATA: &str = "mortar.unlock-data";
-/// In replies to both, errors too: 1 when the lock is held now, else 0. Absent when nothing was tried.
-pub const LOCKED: &str = "mortar.locked";
+/// From mounts up to e543df14, on (F)XATTROP and CREATE: take the lock on contents along. Bricks no longer do.
+pub const FORMER_LOCK_DATA: &str = "mortar.lock-data";
 /// On any request: other requests to run right before and after it. The first failure ends the sequence and fails the
 /// request, but unlocks always run. The value is `mortar_wire`'s `Sequence`.
 pub const SEQUENCE: &str = "mortar.sequence";
@@ -389,9 +384,6 @@ const KNOWN: &[&str] = &[
     NO_REPLY,
     EVICTIONS,
     BELIEF,
-    LOCK_DATA,
-    UNLOCK_DATA,
-    LOCKED,
     DELEGATIONS,
     RECEIPT,
     SEQUENCE,

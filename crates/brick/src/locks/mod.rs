@@ -6,7 +6,6 @@
 //!
 //! ```text
 //! barrier      holds a removal back while another client has an inodelk
-//! compound     a lock and a mark in one request
 //! counts       numbers of locks in the replies to other requests
 //! delegations  lets a mount grant the locks of its applications
 //! lost         the mounts that have lost locks while they were away, on the disk
@@ -14,7 +13,6 @@
 //! ```
 
 mod barrier;
-mod compound;
 mod counts;
 mod delegations;
 mod lost;
@@ -40,7 +38,6 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use barrier::Gate;
-use compound::Compound;
 use counts::WantedCounts;
 use delegations::Delegations;
 use posix::Applications;
@@ -378,10 +375,7 @@ impl Locks {
 
 #[async_trait]
 impl Fops for Locks {
-    async fn call(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
-        if let Some(compound) = Compound::take(&mut request)? {
-            return self.compound(ctx, request, compound).await;
-        }
+    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         match request {
             Request::Inodelk(r) => self.inodelk(ctx, r.gfid, r.cmd, r.kind, r.flock, r.domain).await,
             Request::Finodelk(r) => self.inodelk(ctx, r.gfid, r.cmd, r.kind, r.flock, r.domain).await,

@@ -1,7 +1,7 @@
-//! Requests that carry other requests in the same message ([`keys::SEQUENCE`](mortar_types::keys::SEQUENCE)).
+//! Requests that carry other requests in the same message ([`keys::SEQUENCE`]).
 
-use mortar_types::fop::{CreateReply, EntrylkCmd, LockType, Release};
-use mortar_types::{Errno, Fd, Outcome, Reply, Request};
+use mortar_types::fop::{CreateReply, EntrylkCmd, LockType, Release, Unlink};
+use mortar_types::{Dict, Errno, Fd, FopKind, Gfid, Outcome, Reply, Request, Value, keys};
 use mortar_wire::fop::Sequence;
 
 /// Performs a request and all that comes with it. A CREATE that says so leaves the file closed.
@@ -9,6 +9,11 @@ pub async fn perform_all<F>(mut request: Request, mut perform: impl FnMut(Reques
 where
     F: Future<Output = Outcome<Reply>>,
 {
+    let asks_for_lock = request.xdata_mut().as_mut().and_then(|xdata| xdata.remove(keys::FORMER_LOCK_DATA)).is_some();
+    if asks_for_lock && request.kind() != FopKind::Create {
+        // As if the lock were taken. The older mount then sends lock and mark by themselves.
+        return Err(Errno::EAGAIN.into());
+    }
     let is_closed =
         if let Request::Create(create) = &mut request { std::mem::take(&mut create.along.closes) } else { false };
     let mut outcome = perform_sequence(request, &mut perform).await;
@@ -22,7 +27,7 @@ where
 
 /// Performs a request and the ones that come with it, each by `perform`, as if it had come alone. After a failure the
 /// rest is skipped, except unlocks: a failed client must not block others. A file that a CREATE has opened is closed then, because its
-/// client does not hear of it.
+/// client does not hear of it, and [removed](removal) if it is new.
 async fn perform_sequence<F>(mut request: Request, mut perform: impl FnMut(Request) -> F) -> Outcome<Reply>
 where
     F: Future<Output = Outcome<Reply>>,
@@ -30,7 +35,7 @@ where
     let Some(Sequence { before, after }) = Sequence::take(&mut request).map_err(|_| Errno::EINVAL)? else {
         return perform(request).await;
     };
-    let own = before.len();
+    let (own, removal) = (before.len(), removal(&request));
     let mut answer = Err(Errno::EIO.into());
     let mut failure = None;
     for (at, request) in before.into_iter().chain([request]).chain(after).enumerate() {
@@ -47,9 +52,23 @@ where
         }
     }
     if let (Some(_), Ok(Reply::CreateReply(reply))) = (&failure, &answer) {
-        close(reply, perform).await;
+        close(reply, &mut perform).await;
+        if let Some((_, unlink)) = removal.filter(|(gfid, _)| (*gfid, 0) == (reply.stat.gfid, reply.stat.size)) {
+            cov_mark::hit!(new_file_without_its_contents_is_removed);
+            // If this fails too, the client finds the file.
+            let _ = perform(unlink.into()).await;
+        }
     }
     failure.map_or(answer, Err)
+}
+
+/// The file that an answered CREATE makes, and the request that removes it. Such a CREATE may have the name under which
+/// its application has published the finished file, and the mount may die before it hears that the contents are missing.
+fn removal(request: &Request) -> Option<(Gfid, Unlink)> {
+    let Request::Create(create) = request else { return None };
+    let gfid = create.xdata.as_ref().filter(|xdata| xdata.contains(keys::ANSWERED))?.get_gfid(keys::GFID_REQ)?;
+    let xdata = Some(Dict::new().with(keys::ONLY_INODE, Value::Gfid(gfid)).with(keys::ANSWERED, Value::Int(1)));
+    Some((gfid, Unlink { parent: create.parent, name: create.name.clone(), flags: 0, xdata }))
 }
 
 async fn close<F>(created: &CreateReply, mut perform: impl FnMut(Request) -> F)
@@ -73,8 +92,8 @@ mod tests {
     use mortar_types::Along;
     use mortar_types::DoneAlong;
 
-    use mortar_types::fop::{AckReply, Create, CreateReply, Flock, Fsync, Inodelk, LockCmd, Unlink, Write, WriteReply};
-    use mortar_types::{Dict, Fd, FopKind, Gfid, Iatt, LkOwner, keys};
+    use mortar_types::fop::{AckReply, Create, CreateReply, Flock, Fsync, Inodelk, LockCmd, Write, WriteReply};
+    use mortar_types::{Iatt, LkOwner};
 
     use super::*;
 

@@ -485,7 +485,6 @@ fn withhold_changed(reply: &mut Reply, directory: Gfid, request: &Request, watch
 fn may_wait_for_locks(request: &Request) -> bool {
     use FopKind as K;
     matches!(request.kind(), K::Inodelk | K::Finodelk | K::Entrylk | K::Fentrylk)
-        || request.xdata().is_some_and(|xdata| xdata.contains(keys::LOCK_DATA))
         || request.made_and_removed().1.is_some()
 }
 

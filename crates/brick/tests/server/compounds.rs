@@ -1,11 +1,11 @@
-//! Compounds over a real store: lock and mark with CREATE, with XATTROP, and given back together.
+//! Compounds over a real store: a lock with its mark, and a new file with its contents.
 
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use mortar_logic::compound::DataLock;
-use mortar_types::fop::{Create, CreateReply, Flock, Fxattrop, Getxattr, Inodelk, LockCmd, LockType, XattropOp};
-use mortar_types::{Dict, Errno, Gfid, LkOwner, Upcall, Value, keys};
+use mortar_types::fop::{Create, CreateReply, Flock, Fxattrop, Getxattr, Inodelk, LockCmd, LockType, Write, XattropOp};
+use mortar_types::{Dict, Errno, Fd, Gfid, LkOwner, Value, keys};
+use mortar_wire::fop::Sequence;
 
 use crate::brick::{Directory, Local, Process};
 use crate::client::{Client, create, params};
@@ -15,36 +15,24 @@ const DOMAIN: &[u8] = b"t-replicate-0";
 const RAISE: [u8; 12] = [0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0];
 const LOWER: [u8; 12] = [255, 255, 255, 255, 0, 0, 0, 0, 0, 0, 0, 0];
 
-fn counters(delta: [u8; 12]) -> Dict {
-    Dict::new().with(keys::XATTR_AFR_DIRTY, Value::ptr(delta.to_vec()))
+fn lock(gfid: Gfid, kind: LockType) -> Inodelk {
+    let flock = Flock { kind, whence: 0, start: 0, len: 0, pid: 0, owner: LkOwner::default() };
+    Inodelk { gfid, cmd: LockCmd::Set, kind, flock, domain: Bytes::from_static(DOMAIN), xdata: None }
 }
 
-fn lock(additions: Dict) -> Value {
-    let lock = DataLock { additions, ..DataLock::new(Bytes::from_static(DOMAIN), LkOwner::from_u64(77)) };
-    lock.encode().unwrap()
+fn fxattrop(file: &CreateReply, delta: [u8; 12], (key, value): (&'static str, Value)) -> Fxattrop {
+    let dict = Some(Dict::new().with(keys::XATTR_AFR_DIRTY, Value::ptr(delta.to_vec())));
+    let xdata = Some(Dict::new().with(key, value));
+    Fxattrop { gfid: file.stat.gfid, fd: file.fd, op: XattropOp::AddArray, dict, xdata }
 }
 
-fn create_locked(name: &str) -> Create {
-    let mut create = create(ROOT, name);
-    create.xdata.get_or_insert_default().set(keys::LOCK_DATA, lock(counters(RAISE)));
-    create
-}
-
-fn fxattrop(file: &CreateReply, delta: [u8; 12], key: &'static str) -> Fxattrop {
-    let xdata = Some(Dict::new().with(key, lock(Dict::new())));
-    Fxattrop { gfid: file.stat.gfid, fd: file.fd, op: XattropOp::AddArray, dict: Some(counters(delta)), xdata }
-}
-
-/// What the reply says of the lock.
-fn locked(xdata: Option<&Dict>) -> Option<i64> {
-    xdata.and_then(|xdata| xdata.get_i64(keys::LOCKED))
+fn lock_and_mark(file: &CreateReply) -> Fxattrop {
+    let sequence = Sequence::before(vec![lock(file.stat.gfid, LockType::Write).into()]);
+    fxattrop(file, RAISE, (keys::SEQUENCE, sequence.encode()))
 }
 
 async fn try_lock(client: &Client, gfid: Gfid) -> Result<(), Errno> {
-    let flock = Flock { kind: LockType::Write, whence: 0, start: 0, len: 0, pid: 0, owner: LkOwner::default() };
-    let domain = Bytes::from_static(DOMAIN);
-    let kind = LockType::Write;
-    client.fop(Inodelk { gfid, cmd: LockCmd::Set, kind, flock, domain, xdata: None }).await.map(drop)
+    client.fop(lock(gfid, LockType::Write)).await.map(drop)
 }
 
 async fn dirty(client: &Client, gfid: Gfid) -> Option<Vec<u8>> {
@@ -67,89 +55,60 @@ async fn setvolume_says_that_compounds_are_taken() {
 }
 
 #[tokio::test]
-async fn a_created_file_is_locked_and_marked_until_both_are_given_back() {
-    let Some(directory) = Directory::new("compounds-create") else { return };
+async fn a_file_is_locked_and_marked_until_both_are_given_back() {
+    let Some(directory) = Directory::new("compounds-locked") else { return };
     let local = Local::start(&directory.volfile(&[]));
-    let (mut one, two) =
-        (Client::mount(local.address, &directory).await, Client::mount(local.address, &directory).await);
-    let file = one.fop(create_locked("a")).await.unwrap();
+    let (one, two) = (Client::mount(local.address, &directory).await, Client::mount(local.address, &directory).await);
+    let file = one.create(ROOT, "a").await.unwrap();
     let gfid = file.stat.gfid;
-    assert_eq!(locked(file.xdata.as_ref()), Some(1));
-    assert_eq!(dirty(&one, gfid).await.as_deref(), Some(&RAISE[..]));
+    one.fop(lock_and_mark(&file)).await.unwrap();
     assert!(index_link(&directory, gfid).exists());
-    assert_eq!(try_lock(&two, gfid).await, Err(Errno::EAGAIN));
-    let upcall = one.upcalls.recv().await.unwrap();
-    assert!(matches!(upcall, Upcall::InodelkContention { gfid: told, .. } if told == gfid));
+    let refused = two.fop(lock_and_mark(&two.create(ROOT, "a").await.unwrap())).await;
+    assert_eq!(refused.err(), Some(Errno::EAGAIN));
+    assert_eq!(dirty(&one, gfid).await.as_deref(), Some(&RAISE[..]));
 
-    let given_back = one.fop(fxattrop(&file, LOWER, keys::UNLOCK_DATA)).await.unwrap();
-    assert_eq!(locked(given_back.xdata.as_ref()), Some(0));
+    let unlock = Sequence::after(vec![lock(gfid, LockType::Unlock).into()]);
+    one.fop(fxattrop(&file, LOWER, (keys::SEQUENCE, unlock.encode()))).await.unwrap();
     assert_eq!(dirty(&one, gfid).await.as_deref(), Some(&[0; 12][..]));
     assert!(!index_link(&directory, gfid).exists());
     assert_eq!(try_lock(&two, gfid).await, Ok(()));
 }
 
 #[tokio::test]
-async fn the_keys_are_not_stored_and_an_old_file_is_not_locked() {
-    let Some(directory) = Directory::new("compounds-old") else { return };
+async fn an_older_mount_is_made_to_lock_and_mark_separately() {
+    let Some(directory) = Directory::new("compounds-former") else { return };
     let local = Local::start(&directory.volfile(&[]));
     let client = Client::mount(local.address, &directory).await;
-    let file = client.create(ROOT, "a").await.unwrap();
-    let again = client.fop(create_locked("a")).await.unwrap();
-    assert_eq!(again.stat.gfid, file.stat.gfid);
-    assert_eq!(locked(again.xdata.as_ref()), None);
+    let (mut create, former) = (create(ROOT, "a"), (keys::FORMER_LOCK_DATA, Value::ptr("any")));
+    create.xdata.get_or_insert_default().set(former.0, former.1.clone());
+    let file = client.fop(create).await.unwrap();
+    assert_eq!(client.fop(fxattrop(&file, RAISE, former)).await.err(), Some(Errno::EAGAIN));
     assert_eq!(dirty(&client, file.stat.gfid).await, None);
-    let new = client.fop(create_locked("b")).await.unwrap();
-    let all = client.fop(Getxattr { gfid: new.stat.gfid, name: None, xdata: None }).await.unwrap();
-    assert!(!all.dict.unwrap_or_default().keys().any(|key| key.contains("mortar")));
+}
+
+/// An answered CREATE with a write at `offset`.
+fn with_contents(mut create: Create, offset: u64) -> Create {
+    let xdata = create.xdata.get_or_insert_default();
+    let write = Write::new(xdata.get_gfid(keys::GFID_REQ).unwrap(), Fd::ANONYMOUS, offset, "mail");
+    xdata.set(keys::SEQUENCE, Sequence::after(vec![write.into()]).encode());
+    xdata.set(keys::ANSWERED, Value::Int(1));
+    create
 }
 
 #[tokio::test]
-async fn a_repeated_create_does_not_lock_a_file_that_has_marks() {
-    let Some(directory) = Directory::new("compounds-repeated") else { return };
+async fn a_new_file_has_its_name_only_with_its_contents() {
+    const TOO_FAR: u64 = i64::MAX as u64;
+    let Some(directory) = Directory::new("compounds-contents") else { return };
     let local = Local::start(&directory.volfile(&[]));
-    let client = Client::mount(local.address, &directory).await;
-    let create = create_locked("a");
-    let file = client.fop(create.clone()).await.unwrap();
-    client.fop(fxattrop(&file, RAISE, keys::UNLOCK_DATA)).await.unwrap();
-    let again = client.fop(create).await.unwrap();
-    assert_eq!((again.stat.gfid, locked(again.xdata.as_ref())), (file.stat.gfid, None));
-    assert_eq!(try_lock(&client, file.stat.gfid).await, Ok(()));
-}
-
-#[tokio::test]
-async fn a_lock_that_is_not_free_leaves_everything_undone() {
-    let Some(directory) = Directory::new("compounds-denied") else { return };
-    let local = Local::start(&directory.volfile(&[]));
-    let (one, two) = (Client::mount(local.address, &directory).await, Client::mount(local.address, &directory).await);
-    let file = one.create(ROOT, "a").await.unwrap();
-    try_lock(&two, file.stat.gfid).await.unwrap();
-    assert_eq!(one.fop(fxattrop(&file, RAISE, keys::LOCK_DATA)).await.err(), Some(Errno::EAGAIN));
-    assert_eq!(dirty(&one, file.stat.gfid).await, None);
-    two.connection.close();
-    let mut outcome = Err(Errno::EAGAIN);
-    for _ in 0..100 {
-        outcome = one.fop(fxattrop(&file, RAISE, keys::LOCK_DATA)).await;
-        if outcome.is_ok() {
-            break;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    let (client, own) = (Client::mount(local.address, &directory).await, create(ROOT, "a"));
+    let size = async || client.lookup(ROOT, "a").await.map(|found| found.stat.size);
+    assert!(client.fop(with_contents(own.clone(), TOO_FAR)).await.is_err());
+    assert_eq!(size().await, Err(Errno::ENOENT));
+    client.fop(with_contents(own.clone(), 0)).await.unwrap();
+    for failing in [own, create(ROOT, "a")] {
+        assert!(client.fop(with_contents(failing, TOO_FAR)).await.is_err());
+        assert_eq!(size().await, Ok(4), "a file that was there stays");
     }
-    assert_eq!(locked(outcome.unwrap().xdata.as_ref()), Some(1));
-}
-
-#[tokio::test]
-async fn a_failed_mark_keeps_no_lock() {
-    let Some(directory) = Directory::new("compounds-failed") else { return };
-    let local = Local::start(&directory.volfile(&[]));
-    let (one, two) = (Client::mount(local.address, &directory).await, Client::mount(local.address, &directory).await);
-    let file = one.create(ROOT, "a").await.unwrap();
-    let mut refused = fxattrop(&file, RAISE, keys::LOCK_DATA);
-    refused.dict = Some(Dict::new().with("nonsense", Value::ptr(vec![1])));
-    assert!(one.fop(refused).await.is_err());
-    assert_eq!(try_lock(&two, file.stat.gfid).await, Ok(()));
-    let mut unreadable = create(ROOT, "b");
-    unreadable.xdata.get_or_insert_default().set(keys::LOCK_DATA, Value::ptr(vec![0, 200]));
-    assert_eq!(one.fop(unreadable).await.err(), Some(Errno::EINVAL));
 }
 
 #[tokio::test]
@@ -157,7 +116,9 @@ async fn a_kill_in_a_burst_leaves_the_mark_for_a_heal_and_no_lock() {
     let Some(directory) = Directory::new("compounds-kill") else { return };
     let process = Process::start(&directory);
     let client = Client::mount(process.address, &directory).await;
-    let gfid = client.fop(create_locked("a")).await.unwrap().stat.gfid;
+    let file = client.create(ROOT, "a").await.unwrap();
+    let gfid = file.stat.gfid;
+    client.fop(lock_and_mark(&file)).await.unwrap();
     process.kill();
     let process = Process::start(&directory);
     let client = Client::mount(process.address, &directory).await;

@@ -6,7 +6,6 @@ use mortar_logic::replicate::burst::BurstChange;
 use mortar_set::all_children::Replies;
 use mortar_set::children::Children;
 use mortar_set::locks::gate::Range;
-use mortar_set::locks::kept::LockKind;
 use mortar_types::fop::{Fsyncdir, Open, OpenReply, Truncate};
 use mortar_types::open_flags::{O_ACCMODE, O_TRUNC, O_WRONLY};
 use mortar_types::{ChildSet, Context, Errno, Fd, Gfid, Outcome, Reply, Request};
@@ -37,7 +36,7 @@ impl Opens {
         let mut good = ChildSet::NONE;
         if flags & (O_ACCMODE | O_TRUNC) == O_WRONLY && self.locks.may_keep() && !inode.data.is_contended() {
             // The reply to the lock tells which copies are good, so a split-brain is reported by the write instead.
-            self.lock_ahead(&inode);
+            self.locks.lock_ahead(&inode, None);
         } else {
             match self.copies.known_or_settled(ctx, &inode).await {
                 // In a split-brain the user may have chosen a copy to read.
@@ -132,19 +131,6 @@ impl Opens {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Requests the data lock in parallel with a write-only OPEN, because the write will need it. No task waits for the
-    /// lock, and it is given back like any other idle lock.
-    fn lock_ahead(&self, inode: &Arc<Inode>) {
-        if !inode.data.is_free() {
-            return;
-        }
-        let (locks, inode) = (Arc::clone(&self.locks), Arc::clone(inode));
-        self.locks.runtime.spawn(async move {
-            // A failure will show in the write.
-            drop(locks.hold_inode(&inode, LockKind::Data, None).await);
-        });
     }
 
     pub(crate) async fn opendir(&self, ctx: &Context, gfid: Gfid, request: &Request) -> Outcome<Reply> {

@@ -4,19 +4,17 @@
 //! travels with its lock request: if only some bricks granted the lock, they would make the change without the lock
 //! being held on all.
 
-pub(crate) mod at_create;
-
 use std::sync::Arc;
 
 use mortar_logic::replicate::burst::Burst;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
-use mortar_logic::replicate::lookup::final_errno;
 use mortar_logic::replicate::verdict;
 use mortar_set::all_children::Replies;
 use mortar_set::children::Children;
-use mortar_set::locks::{Locked, Locker, gone};
+use mortar_set::locks::{Locked, Locker, Step, context, gone};
 use mortar_types::fop::Fsync;
 use mortar_types::{ChildSet, Context, Dict, Errno, Fd, Outcome, Value, keys};
+use mortar_wire::fop::Sequence;
 
 use crate::changelogs::{Changelogs, Marked};
 use crate::inode::Inode;
@@ -62,7 +60,8 @@ impl DataMarks {
         dirty: Changelog,
     ) -> Marked {
         let dict = self.changelogs.keys.xattrop(&verdict::accusations(accused, self.children.len(), Slot::Data), dirty);
-        self.changelogs.read(&self.changelogs.move_counters(inode.gfid, grant.fd(), targets, &dict, None).await)
+        let (ctx, file) = (Context::default(), (inode.gfid, grant.fd()));
+        self.changelogs.read(&self.changelogs.move_counters(&ctx, file, targets, &dict, None).await)
     }
 
     /// Ends the burst before its lock is given back: flushes what was written, clears the mark, accuses copies that were lost
@@ -87,14 +86,13 @@ impl DataMarks {
         let (clear, lost) = (&release.clear.minus(grant.revoked(&self.children)), &release.lost);
         let lower = Changelog::in_slot(Slot::Data, 1).negated();
         let dict = self.changelogs.keys.xattrop(&verdict::accusations(*lost, self.children.len(), Slot::Data), lower);
-        let xdata = self.unlock_xdata(&grant.call, *clear);
-        let mut replies = self.changelogs.move_counters(inode.gfid, grant.fd(), *clear, &dict, xdata.as_ref()).await;
-        let unlocked = take_unlocked(&mut replies);
+        let (replies, unlocked) = self.mark_and_unlock(&grant.call, *clear, &dict).await;
         let cleared = self.changelogs.read(&replies);
         if !lost.is_empty() {
             inode.distrust_data(*lost);
         }
-        if cleared.done != *clear && !matches!(cleared.errno, Some(Errno::ENOENT | Errno::ESTALE)) {
+        // EINVAL comes from the unlock, after the mark was cleared: an admin has removed the lock.
+        if cleared.done != *clear && !matches!(cleared.errno, Some(Errno::ENOENT | Errno::ESTALE | Errno::EINVAL)) {
             let layer = &self.children.layer;
             if cleared.errno == Some(Errno::ENOTCONN) {
                 // Only debug: this happens to every file in use when a brick goes down, and that event is already
@@ -133,74 +131,34 @@ impl DataMarks {
         if !self.children.takes_compounds(targets) {
             return None;
         }
-        let xdata = Dict::new().with(keys::LOCK_DATA, self.locker.data_lock(call).encode()?);
-        let raise = self.changelogs.raising();
-        let fd = call.fd.as_ref();
-        let mut replies = self.changelogs.move_counters(call.gfid, fd, targets, &raise, Some(&xdata)).await;
-        let marked = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
-        let granted = take_locked(&mut replies);
-        let errnos: Vec<Errno> =
-            replies.iter().filter_map(|(_, reply)| Some(reply.as_ref()?.as_ref().err()?.errno)).collect();
-        let unheeded = marked.minus(granted);
-        if errnos.contains(&Errno::EAGAIN) || !unheeded.is_empty() {
-            self.unmark_and_unlock(call, granted).await;
-            // These bricks raised the mark but ignored the lock: they have just come back as bricks that take no
-            // compounds.
-            if !unheeded.is_empty() {
-                self.changelogs.move_counters(call.gfid, fd, unheeded, &self.changelogs.lowering(), None).await;
-            }
+        let xdata = carrying(&Sequence::before(vec![self.locker.carried(call, Step::Try)]));
+        let (ctx, file, raise) = (context(&call.owner), (call.gfid, call.fd.as_ref()), self.changelogs.raising());
+        let replies = self.changelogs.move_counters(&ctx, file, targets, &raise, Some(&xdata)).await;
+        let errnos = replies.map(|_, reply| Some(reply.as_ref()?.as_ref().err()?.errno));
+        // These bricks may have granted the lock, and failed to raise the mark.
+        let unmarked = errnos.select(|_, errno| !matches!(errno, None | Some(Errno::EAGAIN | Errno::ENOTCONN)));
+        self.locker.unlock(call, unmarked).await;
+        let marked = self.changelogs.read(&replies);
+        if errnos.iter().any(|(_, errno)| *errno == Some(Errno::EAGAIN)) {
+            let (_, unlocked) = self.mark_and_unlock(call, marked.done, &self.changelogs.lowering()).await;
+            self.locker.unlock(call, marked.done.minus(unlocked)).await;
             return None;
         }
-        let errno = (!errnos.is_empty()).then(|| final_errno(errnos.into_iter()));
-        let informed = self.changelogs.read(&replies).informed(Slot::Data);
-        Some((Locked { granted, errno, gone: gone(&replies) }, informed))
+        Some((Locked { granted: marked.done, errno: marked.errno, gone: gone(&replies) }, marked.informed(Slot::Data)))
     }
 
-    /// Takes back what [`Self::lock_and_mark`] did on `held`.
-    pub(crate) async fn unmark_and_unlock(&self, call: &LockCall, held: ChildSet) {
-        if held.is_empty() {
-            return;
-        }
-        let xdata = self.unlock_xdata(call, held);
-        let mut replies = self
-            .changelogs
-            .move_counters(call.gfid, call.fd.as_ref(), held, &self.changelogs.lowering(), xdata.as_ref())
-            .await;
-        let unlocked = take_unlocked(&mut replies);
-        self.locker.unlock(call, held.minus(unlocked)).await;
-    }
-
-    /// The xdata that makes an xattrop on `targets` also release the lock. `None` if they take no compounds.
-    pub(crate) fn unlock_xdata(&self, call: &LockCall, targets: ChildSet) -> Option<Dict> {
-        if !self.children.takes_compounds(targets) {
-            return None;
-        }
-        Some(Dict::new().with(keys::UNLOCK_DATA, self.locker.data_lock(call).encode()?))
+    /// Adds `dict` to the counters on `targets`. Also returns those that have released the lock in the same message.
+    async fn mark_and_unlock(&self, call: &LockCall, targets: ChildSet, dict: &Dict) -> (Replies, ChildSet) {
+        let unlocks = self.children.takes_compounds(targets);
+        let xdata = unlocks.then(|| carrying(&Sequence::after(vec![self.locker.carried(call, Step::Unlock)])));
+        // No caller waits for an unlock: the operations under the lock were answered long ago.
+        let (ctx, file) = (Context { is_unhurried: unlocks, ..context(&call.owner) }, (call.gfid, call.fd.as_ref()));
+        let replies = self.changelogs.move_counters(&ctx, file, targets, dict, xdata.as_ref()).await;
+        let unlocked = replies.select(|_, reply| unlocks && matches!(reply, Some(Ok(_))));
+        (replies, unlocked)
     }
 }
 
-/// The copies that report the lock as held. Removes the report, which is not for the layers above.
-pub(crate) fn take_locked(replies: &mut Replies) -> ChildSet {
-    said(replies, 1)
-}
-
-/// The copies that report the lock as released.
-pub(crate) fn take_unlocked(replies: &mut Replies) -> ChildSet {
-    said(replies, 0)
-}
-
-fn said(replies: &mut Replies, expected: i64) -> ChildSet {
-    let mut set = ChildSet::NONE;
-    for (id, reply) in replies.iter_mut() {
-        let xdata = match reply {
-            Some(Ok(reply)) => reply.xdata_mut(),
-            Some(Err(failure)) => &mut failure.xdata,
-            None => continue,
-        };
-        let said = xdata.as_mut().and_then(|xdata| xdata.remove(keys::LOCKED));
-        if said.and_then(|value| value.as_i64()) == Some(expected) {
-            set.insert(id);
-        }
-    }
-    set
+fn carrying(sequence: &Sequence) -> Dict {
+    Dict::new().with(keys::SEQUENCE, sequence.encode())
 }

@@ -30,14 +30,14 @@ fn dirty(volume: &Volume, name: &str) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_small_file_costs_two_round_trips_and_one_behind() {
+async fn a_small_file_costs_three_round_trips_and_one_behind() {
     let volume = compounds(2);
     let client = warm(&volume).await;
     let file = client.file("a").await;
     client.write(file, 0, "one").await.unwrap();
     client.fop(Flush { gfid: file.0, fd: file.1, xdata: None }).await.unwrap();
     client.release(file).await;
-    assert_eq!(both(&volume.kinds()), ["CREATE", "WRITE"]);
+    assert_eq!(both(&volume.kinds()), ["CREATE", "FXATTROP", "WRITE"]);
     assert_eq!(dirty(&volume, "a"), [DIRTY, DIRTY]);
     idle().await;
     let behind = both(&volume.kinds());
@@ -47,7 +47,7 @@ async fn a_small_file_costs_two_round_trips_and_one_behind() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn mail_delivery_costs_four_round_trips() {
+async fn mail_delivery_costs_five_round_trips() {
     let volume = compounds(2);
     let client = warm(&volume).await;
     for (temporary, name) in [("tmp", "new"), ("tmp2", "new2")] {
@@ -57,7 +57,7 @@ async fn mail_delivery_costs_four_round_trips() {
         client.fop(Flush { gfid: file.0, fd: file.1, xdata: None }).await.unwrap();
         client.release(file).await;
         client.rename((Gfid::ROOT, temporary), (Gfid::ROOT, name)).await.unwrap();
-        assert_eq!(both(&volume.kinds()), ["CREATE", "WRITE", "FSYNC", "RENAME"]);
+        assert_eq!(both(&volume.kinds()), ["CREATE", "FXATTROP", "WRITE", "FSYNC", "RENAME"]);
     }
     idle().await;
     volume.assert_clean(&[&["new"], &["new2"]]);
@@ -238,6 +238,20 @@ async fn a_lock_granted_by_one_brick_only_is_taken_back_with_its_mark() {
     assert_eq!(volume.bricks[0].at(&["a"]).unwrap().data, b"twoone");
     let marks = volume.bricks[0].counter(&["a"], "trusted.afr.dirty");
     assert_eq!(marks.as_deref(), Some("00000000 00000000 00000000"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_brick_that_fails_to_raise_the_mark_keeps_no_lock() {
+    let volume = compounds(2);
+    let client = warm(&volume).await;
+    let file = client.file("a").await;
+    idle().await;
+    volume.bricks[1].set_plan(|call| match call.request {
+        Request::Fxattrop(_) => Fault::FailAfter(Errno::EIO),
+        _ => Fault::None,
+    });
+    client.write(file, 0, "one").await.unwrap();
+    assert_eq!(volume.bricks[1].locks_count(), 0);
 }
 
 #[tokio::test(start_paused = true)]

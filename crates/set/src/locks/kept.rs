@@ -316,39 +316,17 @@ impl<S: Scheme> KeptLocks<S> {
         }
     }
 
-    /// Reserves the place of the data lock that a CREATE brings along, so that a notice of contention that overtakes the reply is
-    /// remembered. Must be followed by [`Self::settle_reserved`]. Returns `false` if the lock is in use or no more are kept.
-    pub fn reserve_data(&self, inode: &S::Inode) -> bool {
-        if !self.may_keep() {
-            return false;
+    /// Requests the lock on a file's contents, because a write will need it. No task waits for the lock, and it is given
+    /// back like any other idle lock.
+    pub fn lock_ahead(self: &Arc<Self>, inode: &Arc<S::Inode>, fd: Option<Arc<OpenFd<S>>>) {
+        if !S::kept(inode, LockKind::Data).is_free() {
+            return;
         }
-        let mut state = S::kept(inode, LockKind::Data).state.lock();
-        if !matches!(state.phase, Phase::Free) {
-            return false;
-        }
-        state.phase = Phase::Taking;
-        state.give_back = false;
-        true
-    }
-
-    /// Ends a reservation, with a lock that no operation uses yet or without one.
-    pub fn settle_reserved(self: &Arc<Self>, inode: &Arc<S::Inode>, grant: Option<Grant<S>>) {
-        let mut state = S::kept(inode, LockKind::Data).state.lock();
-        debug_assert!(
-            matches!(state.phase, Phase::Taking) && state.users == 0,
-            "a reserved lock stays reserved and unused until it is settled"
-        );
-        state.last_used = Instant::now();
-        match grant {
-            Some(grant) => {
-                state.phase = Phase::Held(Arc::new(grant));
-                self.count.fetch_add(1, Ordering::Relaxed);
-                self.rest(inode, LockKind::Data, &mut state);
-            }
-            None => state.phase = Phase::Free,
-        }
-        drop(state);
-        S::kept(inode, LockKind::Data).changed.notify_waiters();
+        let (locks, inode) = (Arc::clone(self), Arc::clone(inode));
+        self.runtime.spawn(async move {
+            // A failure will show in the write.
+            drop(locks.hold(&inode, LockKind::Data, fd.as_ref()).await);
+        });
     }
 
     pub fn may_keep(&self) -> bool {

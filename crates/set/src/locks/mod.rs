@@ -21,10 +21,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use mortar_logic::compound::DataLock;
 use mortar_logic::replicate::lookup::final_errno;
 use mortar_types::fop::{Entrylk, EntrylkCmd, EntrylkType, Finodelk, Flock, Inodelk, LockCmd, LockType};
-use mortar_types::{ChildSet, Context, Errno, Gfid, LkOwner, Outcome, Request, SubvolId, SubvolMap};
+use mortar_types::{ChildSet, Context, Errno, Fd, Gfid, LkOwner, Outcome, Request, SubvolId, SubvolMap};
 
 use crate::Scheme;
 use crate::children::Children;
@@ -67,7 +66,7 @@ impl<S: Scheme> Clone for LockCall<S> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Step {
+pub enum Step {
     Try,
     Wait,
     Unlock,
@@ -75,6 +74,10 @@ enum Step {
 
 impl<S: Scheme> LockCall<S> {
     fn request(&self, locker: &Locker, child: SubvolId, step: Step) -> Request {
+        self.request_with(locker, self.fd.as_ref().and_then(|open| open.peek(child)), step)
+    }
+
+    fn request_with(&self, locker: &Locker, fd: Option<Fd>, step: Step) -> Request {
         let domain = locker.domain.clone();
         let start = match &self.target {
             Target::Entry(name) => return entrylk(self.gfid, name.clone(), domain, step),
@@ -87,7 +90,7 @@ impl<S: Scheme> LockCall<S> {
         let cmd = if step == Step::Wait { LockCmd::SetWait } else { LockCmd::Set };
         let kind = if step == Step::Unlock { LockType::Unlock } else { LockType::Write };
         let flock = Flock { kind, whence: 0, start, len: 0, pid: 0, owner: self.owner.clone() };
-        match self.fd.as_ref().and_then(|open| open.peek(child)) {
+        match fd {
             Some(fd) => Finodelk { gfid: self.gfid, fd, cmd, kind, flock, domain, xdata: None }.into(),
             None => Inodelk { gfid: self.gfid, cmd, kind, flock, domain, xdata: None }.into(),
         }
@@ -187,9 +190,10 @@ impl Locker {
         self.children.each(held, |id| self.children.get(id).call(&ctx, call.request(self, id, Step::Unlock))).await;
     }
 
-    /// The lock as it travels with other requests in one message.
-    pub fn data_lock<S: Scheme>(&self, call: &LockCall<S>) -> DataLock {
-        DataLock::new(self.domain.clone(), call.owner.clone())
+    /// A step of the lock as a request that travels in another one, which must have the owner's [`context`]. It names no
+    /// fd, because no layer would translate that.
+    pub fn carried<S: Scheme>(&self, call: &LockCall<S>, step: Step) -> Request {
+        call.request_with(self, None, step)
     }
 }
 
@@ -216,7 +220,8 @@ pub async fn try_each<T, Lock: Future<Output = Outcome<T>>, Unlock: Future<Outpu
     }
 }
 
-fn context(owner: &LkOwner) -> Context {
+/// A lock belongs to its owner, and to no user.
+pub fn context(owner: &LkOwner) -> Context {
     Context { lk_owner: owner.clone(), ..Context::default() }
 }
 

@@ -160,7 +160,12 @@ impl Core {
     /// Undoes the renaming of a new file that lacks its contents: a damaged file must not be published. The queued changes
     /// then go by themselves.
     async fn give_name_back(&self, sending: Sending<'_>, rename: Rename) {
-        let has_name = self.leads_to(rename.old_parent, &rename.old_name, sending.change.inodes[0]).await;
+        let (parent, name) = (rename.old_parent, rename.old_name.clone());
+        let has_name = || self.leads_to(parent, &name, sending.change.inodes[0]);
+        let has_name = match has_name().await {
+            Err(failure) => self.retry(sending.number, failure, has_name).await,
+            known => known,
+        };
         let renamed = match has_name {
             Ok(true) => self.send(sending, rename.into()).await.map(drop),
             other => other.map(drop),

@@ -74,14 +74,27 @@ impl Core {
         self.state.lock().unsettled.is_some_and(|since| since.elapsed() < UNSETTLED_FOR)
     }
 
-    async fn repeat(&self, sending: Sending<'_>, mut request: Request, mut failure: Failure) -> Outcome<Reply> {
-        let (number, mut pause) = (sending.number, PAUSE_FIRST);
+    async fn repeat(&self, sending: Sending<'_>, mut request: Request, failure: Failure) -> Outcome<Reply> {
         tracing::info!(fop = request.kind().label(), %failure, "a change that was answered waits for the bricks");
         if let Request::Create(Create { flags, xdata, .. }) = &mut request {
             // The first attempt may have created the file, and read-only.
             *flags &= !O_EXCL;
             xdata.get_or_insert_default().set(keys::OVERRIDES_MODE, Value::Uint(1));
         }
+        self.retry(sending.number, failure, || self.attempt_again(&sending, &request)).await
+    }
+
+    /// Repeats a step of the change `number` for as long as its failure is temporary.
+    pub(super) async fn retry<T, F>(
+        &self,
+        number: ChangeNumber,
+        mut failure: Failure,
+        step: impl Fn() -> F,
+    ) -> Outcome<T>
+    where
+        F: Future<Output = Outcome<T>>,
+    {
+        let mut pause = PAUSE_FIRST;
         while self.is_for_now(&failure) {
             {
                 let mut state = self.state.lock();
@@ -96,7 +109,7 @@ impl Core {
             if !self.child.is_up() {
                 continue;
             }
-            match self.attempt_again(&sending, &request).await {
+            match step().await {
                 Err(next) => failure = next,
                 done => return done,
             }

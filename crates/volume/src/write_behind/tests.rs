@@ -33,6 +33,7 @@ struct Slow {
     /// Writes fail with EFBIG, and other requests succeed.
     refuses_writes: AtomicBool,
     refuses_next_rename: AtomicBool,
+    loses_next_lookup: AtomicBool,
     /// Requests for this file hang, as on a stalled disk.
     stalled: Mutex<Option<Gfid>>,
     flows: Notify,
@@ -68,6 +69,9 @@ impl Fops for Slow {
         }
         if matches!(request, Request::Rename(_)) && self.refuses_next_rename.swap(false, Ordering::SeqCst) {
             return Err(Errno::EDQUOT.into());
+        }
+        if matches!(request, Request::Lookup(_)) && self.loses_next_lookup.swap(false, Ordering::SeqCst) {
+            return Err(Errno::ENOTCONN.into());
         }
         let mut reply = self.connection.call(ctx, request).await?;
         if matches!(reply, Reply::ReaddirpReply(_)) {
@@ -120,6 +124,7 @@ impl Setting {
             fails: AtomicBool::new(false),
             refuses_writes: AtomicBool::new(false),
             refuses_next_rename: AtomicBool::new(false),
+            loses_next_lookup: AtomicBool::new(false),
             stalled: Mutex::default(),
             flows: Notify::new(),
             listed: Notify::new(),

@@ -1,12 +1,15 @@
 //! The change itself, between the locks and marks before it and the answer.
 
+use std::sync::Arc;
+
 use mortar_logic::replicate::changelog::Slot;
 use mortar_logic::replicate::readable::Readable;
 use mortar_logic::replicate::refusal::{self, InformedRefusal};
 use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Answer, Mark, NewInode, Terms, Verdict};
 use mortar_set::all_children::{Replies, answer, outcomes};
-use mortar_types::{ChildSet, Context, Errno, Failure, Fd, FileType, Gfid, Outcome, Reply, Request, SubvolMap};
+use mortar_types::open_flags::O_ACCMODE;
+use mortar_types::{ChildSet, Context, Errno, Failure, FileType, Gfid, Outcome, Reply, Request, SubvolMap};
 use mortar_wire::fop::{send_first_contents, tell_first_contents};
 use tokio::time::Instant;
 
@@ -17,7 +20,6 @@ use super::plan::Plan;
 use super::{LockedNames, NameChanges, makes_inode, stat_of};
 use crate::change::led::{is_repeat, tell_copy_behind};
 use crate::change::stale_stat;
-use crate::data_marks::at_create::CreateLock;
 use crate::inode::LastLookup;
 use crate::read::gaps::SeenContents;
 use crate::read::hints::Hint;
@@ -48,20 +50,11 @@ impl NameChanges {
         ask_names(&mut request, removed);
         self.last_names.ask_tombstone(&mut request, targets);
         let sent_along = send_first_contents(&mut request, targets.iter().map(|id| self.children.get(id).abilities()));
-        // A file that is created with its contents is usually complete. A later write takes the data lock itself.
-        let mut bundle = if sent_along.is_some() {
-            None
-        } else {
-            CreateLock::bundle(&self.locks, &self.inodes, &mut request, targets)
-        };
         let sessions = self.children.disk_sessions();
         let mut replies = self.children.broadcast(ctx, targets.minus(spared), &request).await;
         self.undo.overrule_old_layouts(ctx, &request, &mut replies).await;
         self.undo.take_back_if_loop(ctx, &request, &mut replies).await;
         spared.iter().for_each(|id| replies[id] = Some(Err(Errno::ENOENT.into())));
-        if let Some(bundle) = &mut bundle {
-            bundle.note(&mut replies);
-        }
         let know_file = match &request {
             Request::Link(link) => self.undo.take_back_if_lost(ctx, link, &mut replies).await,
             _ => None,
@@ -142,6 +135,7 @@ impl NameChanges {
         if verdict.done != self.children.everybody() {
             tell_copy_behind(&request, &mut reply);
         }
+        let will_write = sent_along.is_none() && !was_there && self.children.takes_compounds(verdict.done);
         if let Some(mut sent) = sent_along {
             // If a copy missed the change, a separate fsync must bring the accusations to the disks.
             sent.syncs &= verdict.done == self.children.everybody();
@@ -155,9 +149,12 @@ impl NameChanges {
             tell_first_contents(&mut reply, &sent);
         }
         if let (Reply::CreateReply(reply), Request::Create(create)) = (&mut reply, &request) {
-            // A data lock that came along takes all copies for good ones.
-            let bundle = bundle.filter(|_| !was_there && are_good);
-            reply.fd = self.hand_over_file(ctx, create.flags, reply.stat.gfid, &verdict, &mut opened, bundle)?;
+            let (inode, fds) = (self.inodes.get(reply.stat.gfid), opened.take(reply.stat.gfid));
+            reply.fd = self.fds.register(ctx, Arc::clone(&inode), create.flags, false, &fds);
+            // A file that is created with its contents is usually complete.
+            if will_write && create.flags & O_ACCMODE != 0 && !create.along.closes && self.locks.may_keep() {
+                self.locks.lock_ahead(&inode, self.fds.get(reply.fd)?);
+            }
         }
         Ok(Changed { reply, was_there })
     }
@@ -194,26 +191,6 @@ impl NameChanges {
         {
             begun.names_of(parent).for_each(|names| names.is_gone(name));
         }
-    }
-
-    /// The caller's fd for the file that a CREATE has made. Keeps the data lock that came with the CREATE.
-    fn hand_over_file(
-        &self,
-        ctx: &Context,
-        flags: u32,
-        gfid: Gfid,
-        verdict: &Verdict,
-        opened: &mut OpenedByCreate,
-        bundle: Option<CreateLock>,
-    ) -> Outcome<Fd> {
-        let fds = opened.take(gfid);
-        let fd = self.fds.register(ctx, self.inodes.get(gfid), flags, false, &fds);
-        if let Some(bundle) = bundle
-            && verdict.mark != Mark::StayDirty
-        {
-            bundle.install(gfid, verdict.done, self.fds.get(fd)?);
-        }
-        Ok(fd)
     }
 
     /// Remembers what the bricks have changed and may not have on disk yet.

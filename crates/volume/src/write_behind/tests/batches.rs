@@ -141,6 +141,7 @@ async fn a_new_file_without_its_contents_does_not_keep_its_later_name() {
     setting.slow.drops_contents.store(true, Ordering::SeqCst);
     setting.written_file("a").await;
     setting.rename("a", "b").await.unwrap();
+    setting.slow.loses_next_lookup.store(true, Ordering::SeqCst);
     setting.sent().await;
     assert_eq!(setting.on_brick("b").await, Err(Errno::ENOENT.into()));
     assert_eq!(setting.on_brick("a").await.map(|stat| stat.size), Ok(0));
