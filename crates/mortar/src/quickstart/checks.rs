@@ -9,7 +9,7 @@ use anyhow::{Result, bail};
 pub(super) fn machine() -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         bail!(
-            "quickstart needs root: bricks carry trusted.* attributes, and mounting is root's. Try: sudo -E cargo run --release -- quickstart"
+            "quickstart needs root: bricks carry trusted.* attributes, and mounting is root's. Try: sudo -E cargo run --profile try -- quickstart"
         );
     }
     if !Path::new("/dev/fuse").exists() {
