@@ -13,6 +13,7 @@ mod repair;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use mortar_logic::distribute::{linkto, offset};
 use mortar_types::fop::{
     AckReply, DirentPlus, Fsyncdir, Lookup, OpenReply, Opendir, Readdir, ReaddirReply, Readdirp, ReaddirpReply,
@@ -233,10 +234,10 @@ impl Listings {
 
     /// Syncs a directory on the subvolumes that the volume has now, which may be others than at the time of the open.
     pub(crate) async fn fsyncdir(&self, ctx: &Context, request: Fsyncdir) -> Outcome<Reply> {
-        let open = self.fds.get(ctx, request.gfid, request.fd, true)?.ok_or(Errno::EBADF)?;
-        let (set, open, request) = (self.members.set(), &open, &request);
+        let open = self.fds.get(ctx, request.gfid, request.fd, true)?;
+        let (set, open, request) = (self.members.set(), open.as_ref(), &request);
         let synced = set.iter().map(|(_, subvol)| async move {
-            let fd = match open.at(subvol).await {
+            let fd = match OptionFuture::from(open.map(|open| open.at(subvol))).await.unwrap_or(Ok(Fd::ANONYMOUS)) {
                 Ok(fd) => fd,
                 // The subvolume lacks the directory. It may have to report that a power cut took it, with new names.
                 Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {

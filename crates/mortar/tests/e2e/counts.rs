@@ -10,7 +10,8 @@ use crate::cluster::{self, SPOOL};
 const PROGRAMS: &str = include_str!("../../../../bench/src/programs/programs.sh");
 
 /// A function of the benchmark's script, how many transactions or files it has, and the most messages for each.
-const COUNTS: [(&str, f64, f64); 5] = [
+const COUNTS: [(&str, f64, f64); 6] = [
+    ("sqlite_journal", 100.0, 12.0),
     ("sqlite_wal", 500.0, 2.5),
     ("sqlite_select", 1500.0, 0.2),
     ("copy", 760.0, 3.0),
@@ -27,7 +28,6 @@ fn programs_send_few_messages() -> Result<()> {
     let run = |step| {
         kolab.ok(&format!("mkdir -p {SPOOL}/w && cd {SPOOL}/w && bash {} {step} && stat -f .", script.display()))
     };
-    run("sqlite_journal")?;
     for (step, units, limit) in COUNTS {
         let messages = Messages::count(kolab, lab.host("gfs1"))?;
         run(step)?;

@@ -412,6 +412,11 @@ impl Forecast {
         self.made.file(gfid).map(|stat| stat.size).or_else(|| self.writable.size(gfid))
     }
 
+    /// Whether the bricks are certain to let the caller open the directory again.
+    pub(super) fn may_open_directory(&self, ctx: &Context, gfid: Gfid, now: Instant) -> bool {
+        self.alone_since(gfid).is_some() && self.rights.allowed(ctx, gfid, now).is_some_and(|known| known.was_opened)
+    }
+
     /// Whether this client made the file and the bricks are certain to let the caller read it.
     pub(super) fn may_read(&self, ctx: &Context, gfid: Gfid, now: Instant) -> bool {
         let is_allowed = |stat: Iatt| ctx.uid == stat.uid && stat.mode & 0o400 != 0 || self.rights.is_root(ctx, now);

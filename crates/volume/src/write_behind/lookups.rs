@@ -61,7 +61,7 @@ impl Core {
     fn old(&self, request: &Request, reply: &mut Reply, watch: &Watch) -> Option<Gfid> {
         let (state, look) = (self.state.lock(), watch.look());
         let is_old = |directory: Gfid, name: &[u8], stat: &Iatt| {
-            state.queue.is_used(&InodeOrName::Inode(stat.gfid)) || look.is_stale(directory, name, stat)
+            state.queue.is_changed(&InodeOrName::Inode(stat.gfid)) || look.is_stale(directory, name, stat)
         };
         match (request, reply) {
             (Request::Lookup(lookup), Reply::LookupReply(reply)) => {

@@ -45,10 +45,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use mortar_logic::changes::{Change, Changes};
 use mortar_logic::turns::Use;
-use mortar_types::fop::{AckReply, Flush, Ipc, Open, OpenReply, Release};
+use mortar_types::fop::{AckReply, Flush, Ipc, Open, OpenReply, Opendir, Release, Releasedir};
 use mortar_types::open_flags::{O_ACCMODE, O_EXCL, O_EXEC, O_TRUNC};
 use mortar_types::{
-    Abilities, Context, Dict, Exclusivity, Fops, Moment, Outcome, Recalled, Reply, Request, Timespec, Upcall,
+    Abilities, Context, Dict, Exclusivity, Fd, Fops, Gfid, Moment, Outcome, Recalled, Reply, Request, Timespec, Upcall,
     UpcallSink, Value, keys,
 };
 use parking_lot::Mutex;
@@ -134,8 +134,11 @@ impl Fops for WriteBehind {
             self.core.wait_for_room(&request).await;
         }
         let answered = match request {
-            Request::Release(release) => self.core.close(ctx, release),
-            Request::Open(open) => self.core.open(ctx, open),
+            Request::Release(Release { gfid, fd, .. }) | Request::Releasedir(Releasedir { gfid, fd, .. }) => {
+                self.core.close(ctx, (gfid, fd), request)
+            }
+            Request::Open(Open { gfid, flags, .. }) => self.core.open(ctx, (gfid, flags), request),
+            Request::Opendir(Opendir { gfid, .. }) => self.core.open(ctx, (gfid, 0), request),
             // A flush without a lock owner releases no locks. It only asks for earlier failures.
             Request::Flush(flush) if ctx.lk_owner.is_empty() => return self.core.hear(&flush),
             request => match self.core.look_here(&request).filter(|_| !ctx.confirms) {
@@ -238,32 +241,32 @@ impl Core {
         self.may_be_sole.load(Ordering::Relaxed)
     }
 
-    /// Answers an OPEN that is certain to succeed, and queues it. Otherwise returns the request in `Continue`. An OPEN for
-    /// reading is passed on unless it would have to wait, because the layers below usually answer it without the bricks.
-    fn open(self: &Arc<Self>, ctx: &Context, open: Open) -> ControlFlow<Reply, Request> {
-        if open.flags & (O_TRUNC | O_EXEC) != 0 || ctx.is_internal() || !self.may_be_sole.load(Ordering::Relaxed) {
-            return ControlFlow::Continue(open.into());
+    /// Answers an OPEN or OPENDIR that is certain to succeed, and queues it. Otherwise returns the request in `Continue`. An
+    /// OPEN for reading is passed on unless it would have to wait, because the layers below usually answer it without the bricks.
+    fn open(self: &Arc<Self>, ctx: &Context, (gfid, flags): (Gfid, u32), open: Request) -> ControlFlow<Reply, Request> {
+        if flags & (O_TRUNC | O_EXEC) != 0 || ctx.is_internal() || !self.may_be_sole.load(Ordering::Relaxed) {
+            return ControlFlow::Continue(open);
         }
-        let (now, mut state) = (Instant::now(), self.state.lock());
+        let (now, inode, mut state) = (Instant::now(), InodeOrName::Inode(gfid), self.state.lock());
         let state = &mut *state;
-        let is_certain = match open.flags & O_ACCMODE {
-            0 => state.queue.is_used(&InodeOrName::Inode(open.gfid)) && state.known.may_read(ctx, open.gfid, now),
-            _ => state.known.may_write(ctx, open.gfid, now),
+        let is_certain = match (&open, flags & O_ACCMODE) {
+            (Request::Opendir(_), _) => state.known.may_open_directory(ctx, gfid, now),
+            (_, 0) => state.queue.is_changed(&inode) && state.known.may_read(ctx, gfid, now),
+            _ => state.known.may_write(ctx, gfid, now),
         };
         if !is_certain
             || (self.window_bytes)() == 0
             || self.child.sole() == Exclusivity::Nowhere
             || !state.queue.has_room(now)
         {
-            return ControlFlow::Continue(open.into());
+            return ControlFlow::Continue(open);
         }
-        let fd = state.files.answer(open.flags);
-        state.failures.opened(open.gfid, fd);
-        // Later requests for the file wait until it is open.
-        let uses = [(InodeOrName::Inode(open.gfid), Use::Alone)];
+        let fd = state.files.answer(flags);
+        state.failures.opened(gfid, fd);
         let ctx = Context { is_unhurried: true, ..ctx.clone() };
-        let job = Job::new(ctx, open.into(), Change::default(), JobKind::Open { fd });
-        self.take(state, job, &uses, now);
+        let job = Job::new(ctx, open, Change::default(), JobKind::Open { fd });
+        // Later changes wait until it is open. Reads and syncs go without the fd, so it may never be sent.
+        self.take(state, job, &[(inode, Use::Reads)], now);
         ControlFlow::Break(OpenReply { fd, xdata: None }.into())
     }
 
@@ -284,20 +287,22 @@ impl Core {
         }
     }
 
-    /// Queues a RELEASE behind the file's changes. If there are none, returns the request in `Continue`.
-    fn close(self: &Arc<Self>, ctx: &Context, release: Release) -> ControlFlow<Reply, Request> {
-        let (inode, mut state) = (InodeOrName::Inode(release.gfid), self.state.lock());
-        state.failures.closed(release.gfid, release.fd);
-        state.queue.synced_files.closed(release.gfid, release.fd);
-        if !state.queue.is_used(&inode) {
-            return ControlFlow::Continue(release.into());
+    /// Queues a RELEASE or RELEASEDIR behind what needs its fd. If nothing does, returns the request in `Continue`.
+    fn close(self: &Arc<Self>, ctx: &Context, (gfid, fd): (Gfid, Fd), close: Request) -> ControlFlow<Reply, Request> {
+        let (inode, mut state) = (InodeOrName::Inode(gfid), self.state.lock());
+        state.failures.closed(gfid, fd);
+        state.queue.synced_files.closed(gfid, fd);
+        let is_changed = state.queue.is_changed(&inode);
+        if state.files.is_open_below(fd) && (matches!(close, Request::Releasedir(_)) || !is_changed) {
+            return ControlFlow::Continue(close);
         }
-        if state.queue.cancel_open(release.gfid, release.fd) {
-            state.files.forget(release.fd);
+        if state.queue.cancel_open(gfid, fd) {
+            state.files.forget(fd);
         } else {
-            let ctx = Context { is_unhurried: true, ..ctx.clone() };
-            let job = Job::new(ctx, release.into(), Change::default(), JobKind::Other);
-            self.take(&mut state, job, &[(inode, Use::Reads)], Instant::now());
+            let job = Job::new(Context { is_unhurried: true, ..ctx.clone() }, close, Change::default(), JobKind::Other);
+            // Unless a change stands between them, it would be sent beside its open.
+            let usage = if is_changed { Use::Reads } else { Use::Alone };
+            self.take(&mut state, job, &[(inode, usage)], Instant::now());
         }
         ControlFlow::Break(AckReply { xdata: None }.into())
     }
@@ -376,7 +381,7 @@ impl WriteBehindState {
                 is_all = true;
             } else if recalled.flags & Recalled::SOLE != 0 {
                 is_all |= !self.known.lose(recalled.gfid, now);
-                files.push((InodeOrName::Inode(recalled.gfid), Use::Reads));
+                files.push((InodeOrName::Inode(recalled.gfid), Use::Alone));
             }
         }
         if is_all { self.queue.all() } else { self.queue.turn(&files) }

@@ -2,13 +2,15 @@
 
 use bytes::Bytes;
 use mortar_logic::changes::{Change, Watch};
-use mortar_types::fop::{AckReply, ChangeReply, Ftruncate, Lk, LockType, Truncate};
+use mortar_logic::turns::Use;
+use mortar_types::fop::{AckReply, ChangeReply, Ftruncate, Truncate};
 use mortar_types::open_flags::O_TRUNC;
 use mortar_types::{Context, Errno, Exclusivity, Fd, Gfid, Iatt, Outcome, Reply, Request};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::dependencies::{InodeOrName, Wait};
+use super::early_fds::{closes, ends_locks};
 use super::forecast::Lesson;
 use super::numbers::Epoch;
 use super::{Core, WriteBehindState};
@@ -30,28 +32,27 @@ impl Core {
             return Err(errno.into());
         }
         let effects = self.effects_of(ctx, &request);
-        let (earlier_failure, epoch, overtakes) = {
+        let (earlier_failure, epoch, overtakes, with_fd) = {
             let mut state = self.state.lock();
             state.forget_what_changes(&request, effects.change.as_ref());
             let earlier_failure = state.take_failure(&request);
-            if ends_locks(&request)
-                && let Some(fd) = request.fd_mut().filter(|fd| !state.files.is_open_below(**fd))
-            {
-                // The open waits for the bricks, and the process may have locks through another fd.
+            let with_fd = (state.files.goes_without(&request) == Some(true)).then(|| request.clone());
+            if let Some(fd) = request.fd_mut().filter(|_| with_fd.is_some()) {
                 *fd = Fd::ANONYMOUS;
             }
             match state.files.translate(&mut request) {
                 // The bricks never opened the file, so there is nothing to close.
-                Err(_) if matches!(request, Request::Release(_)) => return Ok(AckReply { xdata: None }.into()),
+                Err(_) if closes(&request) => return Ok(AckReply { xdata: None }.into()),
                 translated => translated?,
             }
             let mut parents = effects.change.iter().flat_map(|change| change.names.iter().flatten());
-            let overtakes = parents.any(|(parent, _)| state.queue.is_used(&InodeOrName::Inode(*parent)));
-            (earlier_failure, state.known.epoch, overtakes)
+            let overtakes = parents.any(|(parent, _)| state.queue.is_changed(&InodeOrName::Inode(*parent)));
+            (earlier_failure, state.known.epoch, overtakes, with_fd)
         };
-        // The change that carried the fsync is done by now, because the fsync has waited for it.
-        if let (Some(synced), None) = (synced_along, earlier_failure)
-            && synced.await == Ok(true)
+        // The changes that carried the fsync are done by now, because the fsync has waited for them.
+        if !synced_along.is_empty()
+            && earlier_failure.is_none()
+            && synced_along.into_iter().all(|mut synced| synced.try_recv() == Ok(true))
         {
             return Ok(ChangeReply { pre: Iatt::default(), post: Iatt::default(), xdata: None }.into());
         }
@@ -60,6 +61,11 @@ impl Core {
             Request::Readdirp(_) => self.look(ctx, request).await,
             _ => self.child.call(ctx, request).await,
         };
+        if let (Some(request), Err(failure)) = (with_fd, &outcome)
+            && matches!(failure.errno, Errno::EACCES | Errno::ENOENT | Errno::ESTALE)
+        {
+            outcome = Box::pin(self.again_with_fd(ctx, request)).await;
+        }
         // Reported only now, so that an fsync still syncs the data that did arrive.
         if let Some(errno) = earlier_failure {
             return Err(errno.into());
@@ -71,13 +77,21 @@ impl Core {
         outcome
     }
 
-    /// Waits for the queued changes that the request depends on. For an fsync that can travel with a CREATE or
-    /// WRITE of its file, returns a channel that tells whether the bricks have synced the file.
-    async fn wait_for_dependencies(&self, request: &Request) -> Outcome<Option<oneshot::Receiver<bool>>> {
+    /// Repeats a request that the anonymous fd did not serve, because a chmod or a removal has overtaken it.
+    async fn again_with_fd(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+        cov_mark::hit!(request_without_its_fd_is_repeated);
+        self.wait(until_open(&request)).await?;
+        self.state.lock().files.translate(&mut request)?;
+        self.child.call(ctx, request).await
+    }
+
+    /// Waits for the queued changes that the request depends on. For an fsync that can travel with a CREATE or with
+    /// WRITEs of its file, returns the channels that tell whether the bricks have synced the file.
+    async fn wait_for_dependencies(&self, request: &Request) -> Outcome<Vec<oneshot::Receiver<bool>>> {
         // The lock stays on this host. Another host gets the queued changes when it asks for the file.
         if matches!(request, Request::Lk(lk) if self.child.has_delegation(lk.gfid) && self.state.lock().files.is_open_below(lk.fd))
         {
-            return Ok(None);
+            return Ok(Vec::new());
         }
         // A brick would take a write that overtakes a much older one for another client's.
         let comes_last = matches!(request, Request::Write(write) if {
@@ -91,18 +105,19 @@ impl Core {
             }
             Request::Write(write) => {
                 self.state.lock().queue.synced_files.written(write);
-                None
+                Vec::new()
             }
-            _ => None,
+            _ => Vec::new(),
         };
+        let needs_open = self.state.lock().files.goes_without(request) == Some(false);
         let waited = match Wait::of(request) {
-            Wait::For(uses) if comes_last => self.wait(Wait::alone(uses)).await,
+            Wait::For(uses) if comes_last || needs_open => self.wait(Wait::alone(uses)).await,
             Wait::All => self.wait_apart(request).await,
             wait => self.wait(wait).await,
         };
         match waited {
             // A close or an unlock must reach the layers below even if the wait failed.
-            Err(_) if ends_locks(request) || matches!(request, Request::Release(_)) => Ok(synced),
+            Err(_) if ends_locks(request) || closes(request) => Ok(synced),
             waited => waited.map(|()| synced),
         }
     }
@@ -148,7 +163,7 @@ impl WriteBehindState {
         };
         match (lesson, outcome) {
             (Lesson::Found { parent, name }, _) => is_changed(*parent, name),
-            (Lesson::Seen { gfid }, _) => !look.is_quiet() || self.queue.is_used(&InodeOrName::Inode(*gfid)),
+            (Lesson::Seen { gfid }, _) => !look.is_quiet() || self.queue.is_changed(&InodeOrName::Inode(*gfid)),
             (Lesson::Listed { directory }, Ok(Reply::ReaddirpReply(reply))) => {
                 reply.entries.iter().any(|it| !it.stat.gfid.is_null() && is_changed(*directory, &it.entry.name))
             }
@@ -165,16 +180,11 @@ impl WriteBehindState {
         self.known.forget(change);
     }
 
-    /// The failure of an earlier change that this request has to report, if it is an fsync or a flush. A RELEASEDIR
-    /// only has its fd forgotten.
+    /// The failure of an earlier change that this request has to report, if it is an fsync or a flush.
     fn take_failure(&mut self, request: &Request) -> Option<Errno> {
         match request {
             Request::Fsync(_) | Request::Fsyncdir(_) | Request::Flush(_) => {
                 self.failures.hear(request.gfid()?, request.fd()?)
-            }
-            Request::Releasedir(release) => {
-                self.failures.closed(release.gfid, release.fd);
-                None
             }
             _ => None,
         }
@@ -217,6 +227,10 @@ impl Opens {
     }
 }
 
+fn until_open(request: &Request) -> Wait {
+    request.gfid().map_or(Wait::All, |gfid| Wait::For(vec![(InodeOrName::Inode(gfid), Use::Alone)]))
+}
+
 /// Takes the directories' attributes out of the reply to a change of names. They lack the queued changes that it has
 /// overtaken.
 fn hide_parents(reply: &mut Reply) {
@@ -227,10 +241,6 @@ fn hide_parents(reply: &mut Reply) {
         Reply::RenameReply(reply) => (reply.postoldparent, reply.postnewparent) = Default::default(),
         _ => {}
     }
-}
-
-const fn ends_locks(request: &Request) -> bool {
-    matches!(request, Request::Flush(_) | Request::Lk(Lk { kind: LockType::Unlock, .. }))
 }
 
 pub(super) fn opened_fd(reply: &Reply) -> Option<Fd> {

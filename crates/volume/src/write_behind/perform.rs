@@ -12,6 +12,7 @@ use mortar_types::{Belief, Errno, Failure, Fd, Outcome, RecallGuard, Recalled, R
 use tokio::time::Instant;
 
 use super::batch::{Batch, Means};
+use super::early_fds::closes;
 use super::failures::FailureKind;
 use super::job::{Fate, Fsyncs, Job, JobKind};
 use super::numbers::ChangeNumber;
@@ -113,7 +114,7 @@ impl Core {
             (write.fd, appends) = (Fd::ANONYMOUS, false);
         }
         let length = if let Request::Write(write) = &request { write.data.len() } else { 0 };
-        let (label, closes, what) = (request.kind().label(), matches!(request, Request::Release(_)), what(&request));
+        let (label, closes, what) = (request.kind().label(), closes(&request), what(&request));
         let (links, began) = (matches!(request, Request::Link(_)), Instant::now());
         let outcome = match possible {
             Ok(()) if fate == Fate::Needless => Ok(AckReply { xdata: None }.into()),

@@ -40,6 +40,9 @@ const HELD_MAX: usize = CHANGES_MAX / 4;
 const YOUNGEST: usize = 16;
 const YOUNG_FOR: Duration = Duration::from_millis(5);
 
+/// The most writes that take one fsync along. A brick syncs for each, and only syncs that meet share a flush.
+const CARRIERS_MAX: usize = 4;
+
 /// What the sending task should do next.
 pub(super) enum Next {
     Job(ChangeNumber, Box<Job>, Batch),
@@ -345,6 +348,11 @@ impl Queue {
         self.turns.is_used(thing)
     }
 
+    /// Like [`Self::is_used`], but opens and closes do not count.
+    pub(super) fn is_changed(&self, thing: &InodeOrName) -> bool {
+        !self.turns.are_free(&[(thing.clone(), Use::Reads)])
+    }
+
     /// Registers a request that must wait for the queued changes that conflict with `uses`; `None` if there are none.
     pub(super) fn turn(&mut self, uses: &[(InodeOrName, Use)]) -> Option<Turn> {
         if self.answered.is_empty() || self.turns.are_free(uses) {
@@ -367,7 +375,8 @@ impl Queue {
 
     /// Registers a request that must wait for the changes of an inode or of its names; `None` if there are none.
     pub(super) fn changes_of(&mut self, gfid: Gfid) -> Option<Turn> {
-        let changes: HashSet<ChangeNumber> = self.changes(gfid).collect();
+        let is_open = |number: &_| self.unsent.get(number).is_some_and(|job| matches!(job.kind, JobKind::Open { .. }));
+        let changes: HashSet<ChangeNumber> = self.changes(gfid).filter(|number| !is_open(number)).collect();
         self.hurry(changes.iter().copied().collect());
         if changes.is_empty() { None } else { Some(self.stand_behind(AwaitedChanges::These(changes))) }
     }
@@ -379,35 +388,43 @@ impl Queue {
         Turn { come, number: self.last }
     }
 
-    /// Attaches an fsync to the file's unsent CREATE, or to a WRITE that comes after all its other changes. `size`: that
-    /// of the file, if it is known. The channel tells whether the bricks synced the file. `None`: the fsync must be sent
-    /// separately.
+    /// Attaches an fsync to the file's unsent CREATE, or to each of the WRITEs that come after all its other changes.
+    /// `size`: that of the file, if it is known. Each channel tells whether the bricks have synced its change and the earlier
+    /// ones. Without a channel, the fsync must be sent separately.
     pub(super) fn sync_along(
         &mut self,
         fsync: &Fsync,
         size: Option<u64>,
         now: Instant,
-    ) -> Option<oneshot::Receiver<bool>> {
+    ) -> Vec<oneshot::Receiver<bool>> {
         let is_quick = self.synced_files.synced(fsync, size, now);
-        let (first, last) = (self.changes(fsync.gfid).next()?, self.changes(fsync.gfid).next_back()?);
-        let is_new = self.unsent.get(&first).is_some_and(|job| job.new_file().is_some());
-        let job = self.unsent.get_mut(if is_new { &first } else { &last })?;
-        match &mut job.request {
-            Request::Create(_) => {}
-            // Bricks report the failure of a sync through the fd.
-            Request::Write(write)
-                if is_quick && write.fd == fsync.fd && job.fate == Fate::Sent && job.fsyncs.is_empty() =>
-            {
-                if self.turns.beside(last.0, &InodeOrName::Inode(fsync.gfid)).any(|other| other != last.0) {
-                    return None;
-                }
+        let (Some(first), Some(last)) = (self.changes(fsync.gfid).next(), self.changes(fsync.gfid).next_back()) else {
+            return Vec::new();
+        };
+        // Bricks report the failure of a sync through the fd.
+        let takes_sync = |job: &Job| {
+            matches!(&job.request, Request::Write(write) if write.fd == fsync.fd)
+                && job.fate == Fate::Sent
+                && job.fsyncs.is_empty()
+        };
+        let mut carriers = vec![first];
+        if self.unsent.get(&first).is_none_or(|job| job.new_file().is_none()) {
+            let inode = InodeOrName::Inode(fsync.gfid);
+            carriers = self.turns.beside(last.0, &inode).take(CARRIERS_MAX + 1).map(ChangeNumber).collect();
+            let all_take_it = carriers.iter().all(|number| self.unsent.get(number).is_some_and(|job| takes_sync(job)));
+            if !is_quick || !all_take_it || carriers.len() > CARRIERS_MAX {
+                return Vec::new();
+            }
+        }
+        let attach = |number| {
+            let (job, (tell, told)) = (self.unsent.get_mut(&number)?, oneshot::channel());
+            if let Request::Write(write) = &mut job.request {
                 write.then_sync = Some(ThenSync::of(fsync.datasync.into()));
             }
-            _ => return None,
-        }
-        let (tell, told) = oneshot::channel();
-        job.fsyncs.push((last, tell));
-        Some(told)
+            job.fsyncs.push((last, tell));
+            Some(told)
+        };
+        carriers.into_iter().filter_map(attach).collect()
     }
 
     /// Removes a change that is done, and wakes what waited for it.

@@ -1,4 +1,4 @@
-//! Which fsyncs may travel in the message of the last WRITE ([`mortar_types::ThenSync`]). Bricks count no FSYNC for it.
+//! Which fsyncs may travel with the last WRITEs ([`mortar_types::ThenSync`]). Bricks count no FSYNC for it.
 //!
 //! The write stays queued until the disks have it, and requests and recalls that need the file wait as long. So only a
 //! sync that is likely to be quick goes along: that of a small file, or of few bytes since the last sync.

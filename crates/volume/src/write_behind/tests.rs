@@ -34,6 +34,8 @@ struct Slow {
     refuses_writes: AtomicBool,
     refuses_next_rename: AtomicBool,
     loses_next_lookup: AtomicBool,
+    /// The next READ does not find its file.
+    misses_next_read: AtomicBool,
     /// Requests for this file hang, as on a stalled disk.
     stalled: Mutex<Option<Gfid>>,
     flows: Notify,
@@ -72,6 +74,9 @@ impl Fops for Slow {
         }
         if matches!(request, Request::Lookup(_)) && self.loses_next_lookup.swap(false, Ordering::SeqCst) {
             return Err(Errno::ENOTCONN.into());
+        }
+        if matches!(request, Request::Read(_)) && self.misses_next_read.swap(false, Ordering::SeqCst) {
+            return Err(Errno::ENOENT.into());
         }
         let mut reply = self.connection.call(ctx, request).await?;
         if matches!(reply, Reply::ReaddirpReply(_)) {
@@ -125,6 +130,7 @@ impl Setting {
             refuses_writes: AtomicBool::new(false),
             refuses_next_rename: AtomicBool::new(false),
             loses_next_lookup: AtomicBool::new(false),
+            misses_next_read: AtomicBool::new(false),
             stalled: Mutex::default(),
             flows: Notify::new(),
             listed: Notify::new(),

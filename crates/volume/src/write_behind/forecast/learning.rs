@@ -51,6 +51,10 @@ pub(in crate::write_behind) enum Lesson {
     },
     /// An OPEN for writing.
     Opened,
+    OpenedDirectory {
+        gfid: Gfid,
+        caller: Caller,
+    },
     /// A change of the mode.
     Mode,
 }
@@ -83,6 +87,7 @@ impl Lesson {
             Request::Readdirp(r) => Self::Listed { directory: r.gfid },
             Request::Write(r) => Self::Written { gfid: r.gfid },
             Request::Open(r) if r.flags & O_ACCMODE != 0 => Self::Opened,
+            Request::Opendir(r) => Self::OpenedDirectory { gfid: r.gfid, caller },
             Request::Setattr(r) if r.valid & setattr_valid::MODE != 0 => Self::Mode,
             Request::Fsetattr(r) if r.valid & setattr_valid::MODE != 0 => Self::Mode,
             _ => return None,
@@ -159,6 +164,7 @@ impl Forecast {
             }
             (Lesson::Written { .. }, Err(_)) => self.written = None,
             (Lesson::Mode, Ok(Reply::ChangeReply(reply))) if !reply.post.is_empty() => self.modes.learn(&reply.post),
+            (Lesson::OpenedDirectory { gfid, caller }, Ok(_)) => self.rights.opened_by(&caller, gfid),
             (Lesson::Opened, Ok(_)) => self.rights.change_old(now),
             _ => {}
         }

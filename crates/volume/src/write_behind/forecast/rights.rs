@@ -33,6 +33,8 @@ pub(super) struct DirectoryRights {
     caller: Caller,
     allowed: Instant,
     place: Stickiness,
+    /// The bricks have let the caller open the directory, too.
+    pub(super) was_opened: bool,
     /// For each set of creation parameters: the attributes that the bricks gave the new inode. Shared with the
     /// directories that [inherit](Rights::inherit) them.
     patterns: Arc<Mutex<Vec<(CreationParameters, Iatt)>>>,
@@ -156,8 +158,8 @@ impl Rights {
     ) {
         let place = Stickiness::of(told);
         let known = self.directories.remove(&directory).filter(|known| known.caller == caller);
-        let patterns = known.map(|known| known.patterns).unwrap_or_default();
-        let known = DirectoryRights { caller, allowed: now, place, patterns };
+        let (patterns, was_opened) = known.map(|known| (known.patterns, known.was_opened)).unwrap_or_default();
+        let known = DirectoryRights { caller, allowed: now, place, was_opened, patterns };
         if let Some((asked, stat)) = pattern {
             let mut patterns = known.patterns.lock();
             patterns.retain(|(known, _)| *known != asked);
@@ -173,7 +175,7 @@ impl Rights {
     /// files get the same attributes in both.
     pub(super) fn inherit(&mut self, parent: Gfid, made: &Iatt) {
         if let Some(parent) = self.directories.get(&parent) {
-            let directory = DirectoryRights { place: Stickiness::of(made), ..parent.clone() };
+            let directory = DirectoryRights { place: Stickiness::of(made), was_opened: false, ..parent.clone() };
             self.remember(made.gfid, directory);
         }
     }
@@ -183,6 +185,11 @@ impl Rights {
         if self.directories.get(&directory).is_some_and(|known| !known.caller.is(ctx)) {
             self.forget(directory);
         }
+        self.directories.entry(directory).and_modify(|known| known.was_opened = false);
+    }
+
+    pub(super) fn opened_by(&mut self, caller: &Caller, directory: Gfid) {
+        self.directories.entry(directory).and_modify(|known| known.was_opened |= known.caller == *caller);
     }
 
     pub(super) fn forget(&mut self, directory: Gfid) {

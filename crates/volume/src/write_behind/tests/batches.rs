@@ -197,3 +197,61 @@ async fn changes_that_a_create_has_made_without_saying_so_are_made_once() {
     assert_eq!(setting.on_brick("b").await.map(|stat| stat.size), Ok(4));
     assert!(setting.behind.core.state.lock().failures.is_empty());
 }
+
+impl Setting {
+    /// An early fd of the file `a`, which the brick has with its contents.
+    async fn reopened(&self) -> (Gfid, Fd) {
+        let gfid = self.written_file("a").await;
+        self.sent().await;
+        (gfid, self.layer.fop(&ctx(), Open { gfid, flags: O_RDWR, xdata: None }).await.unwrap().fd)
+    }
+}
+
+#[tokio::test]
+async fn a_file_that_is_opened_to_be_read_or_synced_is_not_opened_on_the_brick() {
+    let setting = Setting::warm().await;
+    let (gfid, fd) = setting.reopened().await;
+    let read = Read { gfid, fd, offset: 0, size: 9, flags: 0, xdata: None };
+    assert_eq!(setting.layer.fop(&ctx(), read).await.unwrap().data, "text");
+    setting.send(Fsync { gfid, fd, datasync: 0, xdata: None }).await;
+    setting.send(Release { gfid, fd, xdata: None }).await;
+    assert_eq!(setting.sent().await, [FopKind::Read, FopKind::Fsync]);
+}
+
+#[tokio::test]
+async fn a_read_that_a_removal_overtakes_gets_the_contents() {
+    cov_mark::check!(request_without_its_fd_is_repeated);
+    let setting = Setting::warm().await;
+    let (gfid, fd) = setting.reopened().await;
+    setting.slow.misses_next_read.store(true, Ordering::SeqCst);
+    let read = Read { gfid, fd, offset: 0, size: 9, flags: 0, xdata: None };
+    assert_eq!(setting.layer.fop(&ctx(), read).await.unwrap().data, "text");
+    assert_eq!(setting.sent().await, [FopKind::Open, FopKind::Read]);
+}
+
+#[tokio::test]
+async fn the_sync_of_a_directory_is_one_request() {
+    let (setting, gfid) = (Setting::warm().await, Gfid::ROOT);
+    for wanted in [&[FopKind::Opendir, FopKind::Fsyncdir, FopKind::Releasedir][..], &[FopKind::Fsyncdir]] {
+        let fd = setting.layer.fop(&ctx(), Opendir { gfid, xdata: None }).await.unwrap().fd;
+        setting.send(mortar_types::fop::Fsyncdir { gfid, fd, datasync: 0, xdata: None }).await;
+        setting.send(Releasedir { gfid, fd, xdata: None }).await;
+        assert_eq!(setting.sent().await, wanted);
+    }
+    let fd = setting.layer.fop(&ctx(), Opendir { gfid, xdata: None }).await.unwrap().fd;
+    setting.send(mortar_types::fop::Readdir { gfid, fd, offset: 0, size: 4096, xdata: None }).await;
+    setting.send(Releasedir { gfid, fd, xdata: None }).await;
+    assert_eq!(setting.sent().await, [FopKind::Opendir, FopKind::Readdir, FopKind::Releasedir]);
+}
+
+#[tokio::test]
+async fn a_held_close_causes_no_further_lookup() {
+    let setting = Setting::warm().await;
+    let (gfid, fd) = setting.create("a").await.unwrap();
+    setting.sent().await;
+    setting.send(Write::new(gfid, fd, 0, "text")).await;
+    setting.send(Release { gfid, fd, xdata: None }).await;
+    let lookup = Lookup { gfid: Gfid::NULL, parent: Gfid::ROOT, flags: 0, name: "a".into(), xdata: None };
+    assert_eq!(setting.layer.fop(&Context { confirms: true, ..ctx() }, lookup).await.unwrap().stat.size, 4);
+    assert_eq!(setting.sent().await, [FopKind::Lookup, WRITE, FopKind::Lookup, RELEASE]);
+}

@@ -42,15 +42,18 @@ async fn a_write_and_its_fsync_are_one_message() {
 }
 
 #[tokio::test]
-async fn an_fsync_of_two_writes_apart_follows_both() {
+async fn an_fsync_goes_with_few_writes_apart_and_follows_many() {
     let setting = Setting::new();
     let (gfid, fd) = setting.synced_file().await;
-    for offset in [0, 100] {
-        let request = Write::new(gfid, fd, offset, Bytes::from("new"));
-        setting.layer.fop(&ctx(), request).await.unwrap();
+    tokio::time::pause();
+    for (writes, fsyncs) in [(3, 0), (9, 1)] {
+        for page in 0..writes {
+            setting.layer.fop(&ctx(), Write::new(gfid, fd, 100 * page as u64, "new")).await.unwrap();
+        }
+        setting.sync((gfid, fd)).await.unwrap();
+        let wanted = [vec![FopKind::Write; writes], vec![FopKind::Fsync; fsyncs]].concat();
+        assert_eq!(setting.slow.connection.take_kinds(), wanted);
     }
-    setting.sync((gfid, fd)).await.unwrap();
-    assert_eq!(setting.slow.connection.take_kinds(), [FopKind::Write, FopKind::Write, FopKind::Fsync]);
 }
 
 #[tokio::test]
