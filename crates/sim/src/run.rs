@@ -104,7 +104,7 @@ struct Play {
 impl Play {
     fn new(setup: &Setup, trace: &Trace) -> Self {
         let mut rng = Rng::new(setup.seed);
-        let net = Net::start(rng.fork());
+        let net = Net::start(setup.timed(rng.fork()));
         let count = setup.scenario.bricks();
         let bricks: Vec<Arc<Brick>> = (0..count)
             .map(|id| {

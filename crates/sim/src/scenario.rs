@@ -1,5 +1,6 @@
 //! What is simulated: which bricks, which faults may meet.
 
+use mortar_fakes::rng::Rng;
 use mortar_logic::replicate::quorum::Quorum;
 
 use crate::pair::Event;
@@ -94,6 +95,8 @@ impl Scenario {
 pub struct Setup {
     pub scenario: Scenario,
     pub seed: u64,
+    /// Varies the delays of messages, and leaves what else the seed chooses.
+    pub timing: u64,
     pub plant: Option<Plant>,
     /// Kinds of faults that may happen.
     pub faults: FaultSet,
@@ -131,6 +134,7 @@ impl Setup {
     pub const PLAIN: Self = Self {
         scenario: Scenario::Replicate3,
         seed: 0,
+        timing: 0,
         plant: None,
         faults: FaultSet::NONE,
         operations: 40,
@@ -148,6 +152,11 @@ impl Setup {
         rule: None,
         with_text: false,
     };
+
+    /// The source of the messages' delays, from the one that the seed gives.
+    pub(crate) const fn timed(&self, mut rng: Rng) -> Rng {
+        if self.timing == 0 { rng } else { Rng::new(rng.next() ^ self.timing) }
+    }
 
     /// The longest pause between the operations of an actor, chosen so that most of them meet faults.
     pub(crate) fn pause_ms(&self, if_contended: u64) -> u64 {

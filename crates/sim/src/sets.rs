@@ -122,7 +122,7 @@ struct SetsPlay {
 /// Runs the seed to its end. The error describes the first check that failed.
 pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
     let mut rng = Rng::new(setup.seed);
-    let net = Net::start(rng.fork());
+    let net = Net::start(setup.timed(rng.fork()));
     let count = setup.scenario.sets() * setup.scenario.bricks();
     let brick = |id| {
         let is_arbiter = setup.scenario.arbiter() == Some(id);

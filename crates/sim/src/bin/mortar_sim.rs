@@ -37,6 +37,8 @@ struct Arguments {
     event: Option<Event>,
     /// The seed that chooses volume, work and events for all runs.
     like: Option<u64>,
+    /// The seed of all runs. They differ in their timing, which `--seeds` then numbers.
+    retime: Option<u64>,
 }
 
 impl Arguments {
@@ -45,9 +47,9 @@ impl Arguments {
     }
 
     fn setup_of(&self, seed: u64) -> Setup {
-        let draw = self.draw;
+        let (draw, (seed, timing)) = (self.draw, self.retime.map_or((seed, 0), |retimed| (retimed, seed)));
         let setup = if self.pairs { draw(self.like.unwrap_or(seed)) } else { self.setup };
-        Setup { seed, with_text: self.setup.with_text, ..setup }
+        Setup { seed, timing, with_text: self.setup.with_text, ..setup }
     }
 
     fn wants(&self, seed: u64) -> bool {
@@ -145,15 +147,19 @@ fn tell(arguments: &Arguments, seed: u64, failure: &str, told: usize) {
     ];
     let plant = flags.iter().filter(|(is_set, _)| *is_set).fold(plant, |text, (_, flag)| text + flag);
     let plant = if let Some(rule) = setup.rule { format!("{plant} --rule {}", rule.name()) } else { plant };
+    let retime = arguments.retime.map(|seed| format!(" --retime {seed}")).unwrap_or_default();
     if let Some([first, second]) = setup.faults.pair {
         println!("seed {seed} ({first:?} and {second:?}, {}{plant}): {failure}", setup.scenario.name());
         let pairs = arguments.flag;
         let like = arguments.like.map(|like| format!(" --like {like}")).unwrap_or_default();
-        return println!("  again: cargo run -p mortar-sim -- {pairs}{like} --seeds {seed}..{} --trace", seed + 1);
+        return println!(
+            "  again: cargo run -p mortar-sim -- {pairs}{like}{retime} --seeds {seed}..{} --trace",
+            seed + 1
+        );
     }
     println!("seed {seed}: {failure}");
     println!(
-        "  again: cargo run -p mortar-sim -- --scenario {} --seeds {seed}..{} --faults {} --operations {}{plant} --trace",
+        "  again: cargo run -p mortar-sim -- --scenario {} --seeds {seed}..{} --faults {} --operations {}{plant}{retime} --trace",
         setup.scenario.name(),
         seed + 1,
         arguments.faults,
@@ -178,6 +184,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
         draw: pair::draw,
         event: None,
         like: None,
+        retime: None,
     };
     let mut choice = None;
     while let Some(word) = words.next() {
@@ -188,6 +195,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             "--no-witness",
             "--event",
             "--like",
+            "--retime",
             "--seeds",
             "--jobs",
             "--marks",
@@ -245,6 +253,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
                 (arguments.pairs, arguments.event) = (true, Some(event));
             }
             "--like" => (arguments.pairs, arguments.like) = (true, Some(value()?.parse()?)),
+            "--retime" => arguments.retime = Some(value()?.parse()?),
             "--marks" => arguments.marks = true,
             "--shrink" => arguments.shrink = true,
             _ => bail!("unknown argument {word}"),

@@ -36,7 +36,7 @@ const ASKING: usize = 8;
 /// Runs the seed to its end. The error describes the first check that failed.
 pub async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
     let mut rng = Rng::new(setup.seed);
-    let net = Net::start(rng.fork());
+    let net = Net::start(setup.timed(rng.fork()));
     let planted = |plant| LinkOptions {
         compounds: false,
         promises: false,

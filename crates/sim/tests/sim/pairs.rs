@@ -22,6 +22,13 @@ fn check_like(model: u64, seeds: impl IntoIterator<Item = u64>) {
     }
 }
 
+/// Runs `setup` with other delays of its messages.
+fn check_retimed(setup: Setup, timings: impl IntoIterator<Item = u64>) {
+    for setup in timings.into_iter().map(|timing| Setup { timing, ..setup }) {
+        assert_eq!(run(&setup).failure, None, "{setup:?}");
+    }
+}
+
 fn check_with_new_disk(seeds: impl IntoIterator<Item = u64>) {
     for setup in seeds.into_iter().map(draw_with_new_disk) {
         assert_eq!(run(&setup).failure, None, "{setup:?}");
@@ -129,12 +136,6 @@ fn a_file_that_replaces_one_on_another_set_keeps_a_name_through_a_blackout() {
 #[test]
 fn an_empty_directory_is_neither_hidden_nor_tidied_away() {
     check([11_237, 19_168]);
-}
-
-#[test]
-fn a_client_repeats_what_its_lead_could_not_record() {
-    cov_mark::check!(strayed_copy_cannot_be_accused);
-    check([6_000_181, 6_000_487]);
 }
 
 #[test]
@@ -358,7 +359,7 @@ fn a_lookup_finishes_no_rename_that_a_heal_may_undo() {
 #[test]
 fn an_interrupted_rename_beside_a_stale_copy_leaves_one_name() {
     cov_mark::check!(former_name_goes_beside_a_stale_copy);
-    check([10_030_933]);
+    check_retimed(draw(10_030_933), [9, 12]);
 }
 
 #[test]
@@ -376,7 +377,7 @@ fn a_link_file_brings_no_old_contents_back() {
 #[test]
 fn a_rename_and_two_hosts_that_lack_different_bricks_do_not_wait_in_a_circle() {
     cov_mark::check!(rename_gives_its_first_name_back);
-    check_like(25_700, [58, 81]);
+    check_retimed(Setup { seed: 58, ..draw(25_700) }, [11, 20]);
 }
 
 #[test]
@@ -412,19 +413,19 @@ fn a_write_follows_a_file_whose_move_one_brick_has_missed() {
 #[test]
 fn a_rename_does_not_build_on_one_that_a_heal_may_take_back() {
     cov_mark::check!(rename_waits_for_the_end_of_an_earlier_one);
-    check_like(16_022_370, [175, 16_022_370]);
+    check_retimed(draw(16_022_370), [37]);
 }
 
 #[test]
 fn a_directory_is_not_moved_into_itself_on_a_copy_that_is_being_healed() {
     cov_mark::check!(move_into_itself_is_taken_back);
-    check([16_030_116]);
+    check_retimed(draw(16_030_116), [63]);
 }
 
 #[test]
 fn a_heal_does_not_bring_back_the_first_name_of_a_mail_that_was_moved_on() {
     cov_mark::check!(former_name_is_accused_before_the_new_one_is_linked);
-    check([17_008_329]);
+    check_retimed(draw(17_008_329), [30]);
 }
 
 #[test]
@@ -461,7 +462,7 @@ fn a_replaced_file_is_not_shown_if_the_set_of_the_new_one_returns_during_the_loo
 #[test]
 fn a_refused_write_counts_as_reported_though_its_file_is_removed() {
     cov_mark::check!(removed_file_reports_its_refused_change);
-    check([21_036_718]);
+    check_retimed(draw(21_036_718), [1]);
 }
 
 #[test]
@@ -486,7 +487,7 @@ fn a_change_that_no_copy_can_judge_waits_for_the_heal_of_its_directory() {
 #[test]
 fn a_create_that_all_copies_have_made_succeeds_although_they_accuse_each_other() {
     cov_mark::check!(accused_copies_have_all_made_the_change);
-    check_like(23_020_187, [37]);
+    check_like(10_030_933, [47]);
 }
 
 #[test]
@@ -503,13 +504,13 @@ fn a_rename_between_two_names_that_a_blackout_has_left_does_nothing() {
 #[test]
 fn a_lookup_gives_no_removed_name_back_to_a_linked_file_that_has_just_moved() {
     cov_mark::check!(source_of_a_finished_move_gets_no_link_file);
-    check([23_045_952]);
+    check_retimed(draw(23_045_952), [2, 6]);
 }
 
 #[test]
 fn a_file_that_moves_between_two_answers_is_found_without_a_layout() {
     cov_mark::check!(file_arrives_without_a_hashed_subvolume);
-    check([23_047_564]);
+    check_retimed(draw(23_047_564), [8]);
 }
 
 #[test]

@@ -87,7 +87,13 @@ fn a_move_that_a_client_makes_and_one_that_its_lead_makes_do_not_wait_for_each_o
 #[test]
 fn a_link_stays_when_a_copy_has_only_missed_the_file() {
     cov_mark::check!(copy_has_died_or_healed_since_it_refused_a_link);
-    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", [115, 132]);
+    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", [9]);
+}
+
+#[test]
+fn a_client_repeats_what_its_lead_could_not_record() {
+    cov_mark::check!(strayed_copy_cannot_be_accused);
+    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", [15]);
 }
 
 /// The lead's reply to a link or an append is lost, and a copy is healed before the repeat.
@@ -112,7 +118,8 @@ fn a_missed_rename_is_recorded_in_both_directories() {
 #[test]
 fn a_file_keeps_a_name_when_its_rename_is_left_half_way() {
     cov_mark::check!(heal_keeps_a_last_name);
-    check_unlisted(Scenario::Replicate3, Rule::Maildir, 1040);
+    let setup = setup(Scenario::Replicate3, Rule::Maildir, "kill,lost-reply", 1040);
+    assert_eq!(run(&Setup { unlisted: true, timing: 9, ..setup }).failure, None);
 }
 
 /// The lead is lost when its rename may have reached some copies, and the client's repeat cannot begin.

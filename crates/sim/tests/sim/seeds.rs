@@ -262,7 +262,10 @@ fn two_sources_are_compared_with_each_other_after_a_power_cut() {
 #[test]
 fn a_refused_link_that_a_copy_cannot_take_back_is_removed_by_the_heal() {
     cov_mark::check!(link_cannot_be_taken_back);
-    check_found_with(Scenario::Replicate3, &[2_053_033], "kill,partition,disk,spikes", caches);
+    check_found_with(Scenario::Replicate3, &[2_053_033], "kill,partition,disk,spikes", |setup| Setup {
+        timing: 2,
+        ..caches(setup)
+    });
 }
 
 /// A power cut leaves a second name only on the copy that then misses a write. The first name is removed.
