@@ -14,10 +14,12 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, Shared};
 use futures::stream::{self, StreamExt};
-use mortar_types::fop::Open;
+use mortar_types::fop::{Open, Stat};
 use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Outcome, PROMISED_FOR};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use super::may_read;
 
 /// The first fd number of this layer. Distribute's numbers are lower.
 const OWN: i64 = mortar_distribute::FDS_END;
@@ -43,6 +45,24 @@ pub(super) struct Opener {
     pub(super) gfid: Gfid,
     pub(super) flags: u32,
     pub(super) xdata: Option<Dict>,
+}
+
+impl Opener {
+    /// The mode let the caller read when the open was answered, and an open file keeps that right. So root opens a file
+    /// whose mode or owner has changed since. Any other refusal stands: it comes from an ACL.
+    async fn open(&self, child: &dyn Fops) -> Outcome<Fd> {
+        let Self { ctx, gfid, flags, xdata } = self.clone();
+        let open = Open { gfid, flags, xdata };
+        let refusal = match child.fop(&ctx, open.clone()).await {
+            Err(failure) if failure.errno == Errno::EACCES => failure,
+            opened => return Ok(opened?.fd),
+        };
+        let root = Context { uid: 0, gid: 0, is_root_user: false, ..ctx.clone() };
+        if may_read(&ctx, &child.fop(&root, Stat { gfid, xdata: None }).await?.stat) {
+            return Err(refusal);
+        }
+        Ok(child.fop(&root, open).await?.fd)
+    }
 }
 
 pub(super) struct Fds {
@@ -167,10 +187,9 @@ impl Fds {
         }
         let (fds, opener) = (Arc::clone(self), file.opener.clone());
         let task = tokio::spawn(async move {
-            let Opener { ctx, gfid, flags, xdata } = opener;
-            let opened = fds.child.fop(&ctx, Open { gfid, flags, xdata }).await;
-            fds.tried(gfid, fd, opened.is_ok());
-            opened.map(|reply| reply.fd)
+            let opened = opener.open(&*fds.child).await;
+            fds.tried(opener.gfid, fd, opened.is_ok());
+            opened
         });
         let opening = async move { task.await.unwrap_or_else(|_| Err(Errno::EIO.into())) }.boxed().shared();
         file.opening = Some(opening.clone());

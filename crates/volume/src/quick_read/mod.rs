@@ -386,16 +386,20 @@ impl QuickReadCore {
             Request::Put(r) => [Some((r.parent, r.name.clone())), None],
             _ => [None, None],
         };
-        let gfid_of = |place: &Option<(Gfid, Bytes)>| {
-            place.as_ref().and_then(|(parent, name)| self.names.get(*parent, name)).map(|hint| hint.gfid)
-        };
-        let change = ChangeGuard::begin(&self.cache, [gfid_of(&touched[0]), gfid_of(&touched[1])]);
+        let [moved, replaced] =
+            touched.each_ref().map(|place| place.as_ref().and_then(|(dir, name)| self.names.get(*dir, name)));
+        let gfids = [moved.map(|hint| hint.gfid).or(ctx.subject), replaced.map(|hint| hint.gfid)];
+        let change = ChangeGuard::begin(&self.cache, gfids);
         self.cache.names_changed();
         let reply = self.child.call(ctx, request).await;
         self.cache.names_changed();
         change.end();
         for (parent, name) in touched.iter().flatten() {
             self.names.forget(*parent, name);
+        }
+        // The next removal must find the file, or its open would be deferred when it is gone.
+        if let (Ok(_), Some(hint), [_, Some((parent, name))]) = (&reply, moved, &touched) {
+            self.names.note(*parent, name, hint);
         }
         reply
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mortar_fakes::Brick;
+use mortar_fakes::{Brick, Fault};
 use mortar_replicate::{Options as ReplicateOptions, Replicate};
 use mortar_types::fop::*;
 use mortar_types::open_flags::O_DIRECT;
@@ -297,6 +297,40 @@ async fn a_file_that_a_rename_replaces_can_still_be_read() {
     tokio::time::sleep(2 * SECOND).await;
     assert_eq!(client.read(gfid, fd).await.unwrap(), "old");
     assert_eq!(client.cat("f").await, "other");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_was_renamed_and_removed_is_not_opened_from_the_cache() {
+    let (volume, gfid) = Volume::new().await;
+    let client = volume.client();
+    client.lookup("f").await.unwrap();
+    let (old_name, new_name) = (name("f"), name("g"));
+    let rename = Rename { old_parent: Gfid::ROOT, new_parent: Gfid::ROOT, old_name, new_name, xdata: None };
+    client.fop(rename).await.unwrap();
+    client.fop(Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None }).await.unwrap();
+    client.unlink("g").await;
+    assert!(client.open(gfid, 0).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_file_keeps_its_rights_through_a_chmod_but_gets_none_against_an_acl() {
+    for (mode, wanted) in [(0o200, Ok(())), (0o600, Err(Errno::EACCES))] {
+        let (volume, gfid) = Volume::new().await;
+        let user = Client { ctx: Context { uid: 7, ..Context::default() }, ..volume.client() };
+        let set = |valid| Setattr { gfid, stat: Iatt { uid: 7, mode, ..Iatt::default() }, valid, xdata: None };
+        volume.plain_client().fop(set(setattr_valid::UID)).await.unwrap();
+        volume.settle().await;
+        user.lookup("f").await.unwrap();
+        let fd = user.open(gfid, 0).await.unwrap();
+        user.fop(set(setattr_valid::MODE)).await.unwrap();
+        for brick in &volume.bricks {
+            let mut refusal = Some(Fault::Fail(Errno::EACCES));
+            brick
+                .set_plan(move |call| refusal.take_if(|_| call.request.kind() == FopKind::Open).unwrap_or(Fault::None));
+        }
+        let synced = user.fop(Fsync { gfid, fd, datasync: 0, xdata: None }).await;
+        assert_eq!(synced.map(drop).map_err(|failure| failure.errno), wanted);
+    }
 }
 
 #[tokio::test(start_paused = true)]
