@@ -84,6 +84,10 @@ async fn an_older_mount_is_made_to_lock_and_mark_separately() {
     let file = client.fop(create).await.unwrap();
     assert_eq!(client.fop(fxattrop(&file, RAISE, former)).await.err(), Some(Errno::EAGAIN));
     assert_eq!(dirty(&client, file.stat.gfid).await, None);
+    // Without `mortar.locked` in the reply, the mount sends the unlock by itself.
+    let marked = client.fop(fxattrop(&file, RAISE, ("mortar.unlock-data", Value::ptr("any")))).await.unwrap();
+    assert!(!marked.xdata.unwrap_or_default().contains("mortar.locked"));
+    assert_eq!(dirty(&client, file.stat.gfid).await.as_deref(), Some(&RAISE[..]));
 }
 
 /// An answered CREATE with a write at `offset`.
