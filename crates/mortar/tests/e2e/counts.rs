@@ -11,7 +11,7 @@ const PROGRAMS: &str = include_str!("../../../../bench/src/programs/programs.sh"
 
 /// A function of the benchmark's script, how many transactions or files it has, and the most messages for each.
 const COUNTS: [(&str, f64, f64); 6] = [
-    ("sqlite_journal", 100.0, 12.0),
+    ("sqlite_journal", 100.0, 11.0),
     ("sqlite_wal", 500.0, 2.5),
     ("sqlite_select", 1500.0, 0.2),
     ("copy", 760.0, 3.0),
