@@ -193,6 +193,8 @@ pub(crate) fn worst<'a>(failures: impl IntoIterator<Item = &'a Failure>) -> Fail
         Errno::ENOENT | Errno::ESTALE => 1,
         Errno::ENOTCONN => 2,
         _ if failure.lacks_a_copy() => 3,
+        // A loss is reported once, and a caller may repeat its request after another failure.
+        Errno::EIO => 5,
         _ => 4,
     };
     match failures.into_iter().max_by_key(rank) {
@@ -217,5 +219,11 @@ mod tests {
         let [missing, cut_off, loss] = [Errno::ENOENT, Errno::ENOTCONN, Errno::EIO].map(Failure::from);
         assert!(worst([&missing, &away, &cut_off]).lacks_a_brick());
         assert!(!worst([&loss, &away]).lacks_a_brick() && !worst([&away, &loss]).lacks_a_brick());
+    }
+
+    #[test]
+    fn a_refusal_does_not_hide_a_loss() {
+        let [loss, refusal] = [Errno::EIO, Errno::EACCES].map(Failure::from);
+        assert_eq!([worst([&loss, &refusal]).errno, worst([&refusal, &loss]).errno], [Errno::EIO; 2]);
     }
 }
