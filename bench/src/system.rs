@@ -30,6 +30,8 @@ pub(crate) enum System {
     Baseline,
     /// Mortar with a volume that is not secured, and so not encrypted
     Open,
+    /// Mortar with quota, and limits on the root that the work does not near
+    Quota,
     Mortar,
 }
 
@@ -42,13 +44,14 @@ impl System {
             Self::Glusterfs => "glusterfs",
             Self::Baseline => "baseline",
             Self::Open => "open",
+            Self::Quota => "quota",
             Self::Mortar => "mortar",
         }
     }
 
     /// Whether the system has volumes and bricks, and answers GlusterFS's commands.
     pub(crate) const fn has_bricks(self) -> bool {
-        matches!(self, Self::Glusterfs | Self::Baseline | Self::Open | Self::Mortar)
+        matches!(self, Self::Glusterfs | Self::Baseline | Self::Open | Self::Quota | Self::Mortar)
     }
 
     /// Where the work is done on a client.
@@ -57,7 +60,10 @@ impl System {
     }
 
     pub(crate) fn lab_options(self, servers: usize, mortar: &Path) -> Options {
-        Options::howto(servers, matches!(self, Self::Baseline | Self::Open | Self::Mortar).then(|| mortar.to_owned()))
+        Options::howto(
+            servers,
+            matches!(self, Self::Baseline | Self::Open | Self::Quota | Self::Mortar).then(|| mortar.to_owned()),
+        )
     }
 
     /// Hosts that run this system, nothing started yet.
@@ -84,6 +90,13 @@ impl System {
                 lab.host("gfs1").ok("mortar pool open imap0")?;
                 self.mount_anew(lab.host("kolab"))
             }
+            Self::Quota => {
+                cluster(lab)?;
+                let words = ["enable", "limit-usage / 1TB", "limit-objects / 100000000"];
+                words
+                    .iter()
+                    .try_for_each(|words| lab.host("gfs1").ok(&format!("gluster volume quota imap0 {words}")).map(drop))
+            }
         }
     }
 
@@ -101,7 +114,7 @@ impl System {
             Self::Local => None,
             Self::Fuse => Some(peers::mount_fuse()),
             Self::Moosefs => Some(peers::MOUNT_MOOSEFS.to_owned()),
-            Self::Glusterfs | Self::Baseline | Self::Open | Self::Mortar => {
+            Self::Glusterfs | Self::Baseline | Self::Open | Self::Quota | Self::Mortar => {
                 Some(format!("mount -t glusterfs gfs1:/imap0 {SPOOL}"))
             }
         }

@@ -15,6 +15,7 @@ pub mod peer;
 pub mod pool;
 pub mod process;
 pub mod profile;
+pub mod quota;
 pub mod rebalance;
 pub mod status;
 pub mod volume;

@@ -10,6 +10,7 @@ use uuid::Uuid;
 use crate::access::{AskServedHosts, ServedHost};
 use crate::heal::{self, NodeProgress, SubvolumeCrawls};
 use crate::metrics::{FileCount, SlowOperation};
+use crate::quota::{QuotaAnswer, QuotaQuestion};
 use crate::rebalance;
 use crate::status::{Observe, Observed};
 use crate::volume::{BrickClient, BrickDetail};
@@ -43,6 +44,8 @@ pub enum Request {
     /// The operations since the last `Trace` that took longer than `slower_us` microseconds. The process records them
     /// only while this request comes every few seconds. Mounts.
     Trace { slower_us: u64 },
+    /// Sizes of folders, and the rounds that share limits. Bricks.
+    Quota { question: QuotaQuestion },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -65,6 +68,9 @@ pub enum Reply {
     },
     Slow {
         operations: Vec<SlowOperation>,
+    },
+    Quota {
+        answer: QuotaAnswer,
     },
     /// The request failed; `message` says why.
     Error {

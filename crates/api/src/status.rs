@@ -9,6 +9,7 @@ use crate::access::PublicKey;
 use crate::metrics::Counted;
 use crate::operation;
 use crate::pool::Outdated;
+use crate::quota::FillingFolder;
 use crate::rebalance::Progress;
 use crate::volume::{BrickRef, VolumePhase};
 
@@ -278,6 +279,8 @@ pub struct BrickReport {
     /// Another brick of its set lacks a change that this one has.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accuses: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub filling: Vec<FillingFolder>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -348,6 +351,9 @@ pub struct Observed {
     /// How long a brick's file system has kept a call waiting.
     #[serde(default)]
     pub held_up_ms: u64,
+    /// For a brick: the fullest folders beyond their soft limits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub filling: Vec<FillingFolder>,
     /// For a heal daemon: its report on each volume.
     #[serde(default)]
     pub heals: Vec<HealReport>,

@@ -1,6 +1,7 @@
 //! From a brick volfile to the options of each layer. Option names are GlusterFS's, so that a volfile of either daemon
 //! can be served; options without a meaning here are ignored, as GlusterFS ignores unknown ones.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use mortar_logic::guard::{BadGuardOption, Guard, KEY_FILE};
 use mortar_logic::locks;
 use mortar_logic::protection::Protection;
+use mortar_logic::quota::QuotaTerms;
 use mortar_logic::replicate::roster::Roster;
 use mortar_logic::values::{boolean, byte_size};
 use mortar_rpc::tls::{CertificateFiles, HostKey};
@@ -128,7 +130,20 @@ fn store_options(volfile: &Volfile, node_uuid: Option<Gfid>) -> Result<StoreOpti
         index.list("xattrop-dirty-watchlist", &mut options.dirty_watchlist);
         options.lists_changes = index.switch("changed-directories", false)?;
     }
+    options.quota = quota_terms(volfile)?;
     Ok(options)
+}
+
+fn quota_terms(volfile: &Volfile) -> Result<Option<QuotaTerms>, OptionsError> {
+    let Some(layer) = Layer::find(volfile, "features/quota") else { return Ok(None) };
+    let Some(sets) = layer.parsed::<NonZeroUsize>(QuotaTerms::SETS, "a number above 0")? else { return Ok(None) };
+    let parse = |text| QuotaTerms::parse_limits(text).ok_or_else(|| layer.invalid(QuotaTerms::LIMITS, text, "limits"));
+    Ok(Some(QuotaTerms {
+        sets: sets.get(),
+        is_arbiter: Layer::find(volfile, "features/arbiter").is_some(),
+        deems_statfs: layer.switch("deem-statfs", false)?,
+        limits: layer.0.option(QuotaTerms::LIMITS).map(parse).transpose()?.unwrap_or_default(),
+    }))
 }
 
 fn locks_options(volfile: &Volfile) -> Result<locks::Config, OptionsError> {

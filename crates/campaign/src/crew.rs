@@ -44,9 +44,14 @@ impl<'a> Crew<'a> {
         })
     }
 
-    /// The round's directory in the volume.
+    /// The round's directory, from the volume's root.
+    pub(crate) fn folder_in_volume(&self) -> String {
+        format!("/round{}", self.plan.round)
+    }
+
+    /// The round's directory on a mount.
     pub(crate) fn directory(&self) -> String {
-        format!("{MOUNT_POINT}/round{}", self.plan.round)
+        format!("{MOUNT_POINT}{}", self.folder_in_volume())
     }
 
     /// Starts a phase of each work on each of `hosts` that can do it.

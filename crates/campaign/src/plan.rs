@@ -91,7 +91,8 @@ impl Plan {
             let is_among = |names: &[String]| names.iter().any(|name| name == work.name);
             !is_among(&settings.without) && if settings.work.is_empty() { drawn } else { is_among(&settings.work) }
         };
-        let fits = |work: &&Work| (setup.sharded || !work.has(Trait::Sharded)) && (setup.acl || !work.has(Trait::Acl));
+        let needs = [(Trait::Sharded, setup.sharded), (Trait::Acl, setup.acl), (Trait::Quota, setup.quota)];
+        let fits = |work: &&Work| needs.iter().all(|(need, is_met)| *is_met || !work.has(*need));
         let works = WORKS.iter().filter(fits).filter(is_chosen).collect();
         let mut plan = Self { round, setup, blows, timing, delay, works, hosts, seed };
         if plan.starts_older() {
@@ -128,6 +129,7 @@ impl Plan {
         let both = |harm| first.event.harm == harm && second.event.harm == harm;
         let obstacles = [
             self.works.is_empty(),
+            self.setup.quota && self.starts_older(),
             self.has(Mark::NeedsReplicas) && self.setup.layout.copies() == 1,
             self.has(Mark::NeedsMover) && !(first.event.has(Mark::Moves) && overlap),
             self.has(Mark::AddsCopy) && self.setup.layout.copies() > 2,
@@ -208,13 +210,15 @@ impl<'a> Schedule<'a> {
                 if settings.layout.is_empty() { Layout::value_variants() } else { &settings.layout }.to_vec();
             self.layouts.shuffle(chance);
         }
-        Setup {
+        let setup = Setup {
             layout: self.layouts.remove(0),
             fs: settings.fs.unwrap_or_else(|| pick(chance, &FileSystem::USUAL)),
             sharded: settings.sharded.unwrap_or_else(|| chance.random_bool(0.4)),
             glusterfs: settings.glusterfs.unwrap_or_else(|| chance.random_bool(0.25)),
             acl: settings.acl.unwrap_or_else(|| chance.random_bool(0.5)),
-        }
+            quota: settings.quota.unwrap_or_else(|| chance.random_bool(0.5)),
+        };
+        Setup { quota: setup.quota && !setup.sharded, ..setup }
     }
 
     /// Takes the first pair from the deck that suits the setup.

@@ -15,6 +15,7 @@ use crate::ledger::Answer;
 use crate::offline;
 use crate::plan::{Blow, Plan, Timing};
 use crate::setup::{CLIENTS, FRESH_CLIENT, GLUSTERFS_CLIENT};
+use crate::work::fill;
 use crate::worker::Phase;
 
 /// How long the hosts work before the first event and after the last one.
@@ -84,6 +85,12 @@ pub(crate) fn play<'a>(cluster: &'a Cluster, plan: &Plan, resting: &mut Option<C
     if outcome.faults.iter().all(|fault| fault.breach != Breach::Stuck) {
         compare_bricks(cluster, plan, &mut outcome);
     }
+    if plan.setup.quota && outcome.faults.is_empty() {
+        let counted = insist(settings.patience() / 4, || cluster.check_count(CLIENTS[0], &crew.folder_in_volume()));
+        let fault =
+            |error| Fault { breach: Breach::WrongData, subject: "quota".to_owned(), seen: format!("{error:#}") };
+        outcome.faults.extend(counted.err().map(fault));
+    }
     if let Some(earlier) = resting.take() {
         retire(cluster, &earlier, &mut outcome)?;
     }
@@ -100,6 +107,10 @@ fn begin(cluster: &Cluster, plan: &Plan, crew: &mut Crew) -> Result<()> {
     }
     crew.start(Phase::Prepare, &plan.hosts[..1])?;
     crew.finish()?;
+    if plan.works.iter().any(|work| work.name == fill::WORK.name) {
+        let words = format!("limit-usage {}/{} {}", crew.folder_in_volume(), fill::WORK.name, fill::LIMIT_BYTES);
+        insist(cluster.settings.patience(), || cluster.volume("quota", &words))?;
+    }
     for blow in plan.blows.iter().filter(|blow| blow.event.has(Mark::NeedsBackup)) {
         event::back_up(cluster, blow.aim.server)?;
         if plan.hosts.contains(&GLUSTERFS_CLIENT) {

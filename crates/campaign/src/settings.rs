@@ -47,6 +47,9 @@ pub struct Settings {
     /// Whether the volume is sharded
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub(crate) sharded: Option<bool>,
+    /// Whether a volume that is not sharded has quota
+    #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub(crate) quota: Option<bool>,
     /// Whether GlusterFS's client is one of the hosts
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub(crate) glusterfs: Option<bool>,
@@ -125,7 +128,7 @@ impl Settings {
             ),
             format!("--layout {} --fs {}", word(&setup.layout), word(&setup.fs)),
             format!("--sharded {} --glusterfs {} --acl {}", yes(setup.sharded), yes(setup.glusterfs), yes(setup.acl)),
-            format!("--pair {},{}", first.event.name, second.event.name),
+            format!("--quota {} --pair {},{}", yes(setup.quota), first.event.name, second.event.name),
         ];
         words.extend(self.timing.map(|timing| format!("--timing {}", word(&timing))));
         words.extend((!self.without.is_empty()).then(|| format!("--without {}", self.without.join(","))));

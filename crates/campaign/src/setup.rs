@@ -84,6 +84,8 @@ pub(crate) struct Setup {
     pub(crate) layout: Layout,
     pub(crate) fs: FileSystem,
     pub(crate) sharded: bool,
+    /// Whether the volume has quota, with limits on its root that no work reaches.
+    pub(crate) quota: bool,
     /// Whether Mortar's mounts have the option `acl`.
     pub(crate) acl: bool,
     /// Whether [`GLUSTERFS_CLIENT`] takes part.
@@ -102,7 +104,8 @@ impl fmt::Display for Setup {
         let sharded = if self.sharded { " sharded" } else { "" };
         let glusterfs = if self.glusterfs { " glusterfs" } else { "" };
         let acl = if self.acl { " acl" } else { "" };
-        out.pad(&format!("{} {}{sharded}{glusterfs}{acl}", word(&self.layout), word(&self.fs)))
+        let quota = if self.quota { " quota" } else { "" };
+        out.pad(&format!("{} {}{sharded}{quota}{glusterfs}{acl}", word(&self.layout), word(&self.fs)))
     }
 }
 

@@ -8,6 +8,7 @@ use clap::{CommandFactory, Parser};
 
 use mortar_api::heal::{HealAction, Rule};
 use mortar_api::pool::ReplaceNode;
+use mortar_api::quota::{ChangeQuota, GetSizes, ListLimits};
 use mortar_api::volume::{BrickRef, ClearLocks, Create, RotateLogs};
 
 use crate::access::AccessCommand;
@@ -111,6 +112,9 @@ pub enum Command {
         brick: Option<BrickRef>,
         limit: usize,
     },
+    ChangeQuota(ChangeQuota),
+    ListLimits(ListLimits),
+    Du(GetSizes),
     PoolStatus,
     /// `mortar top`, which refreshes its screen.
     PoolTop {
@@ -202,7 +206,7 @@ pub enum Misuse {
 }
 
 /// Top-level words that only `mortar` knows.
-const ROLES: [&str; 19] = [
+const ROLES: [&str; 20] = [
     "client",
     "adopt",
     "release",
@@ -211,6 +215,7 @@ const ROLES: [&str; 19] = [
     "status",
     "explain",
     "top",
+    "du",
     "trace",
     "metrics",
     "plan",
@@ -345,7 +350,7 @@ mod tests {
     #[test]
     fn commands_that_are_not_served_say_so_and_what_to_do() {
         for line in
-            ["volume quota v enable", "volume geo-replication", "snapshot create s v", "volume barrier v enable"]
+            ["volume bitrot v enable", "volume geo-replication", "snapshot create s v", "volume barrier v enable"]
         {
             let Err(Misuse::Usage { why, .. }) = check(line) else { panic!("{line}") };
             assert!(why.contains("does not serve it. Instead: "), "{why}");

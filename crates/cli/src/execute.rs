@@ -11,6 +11,7 @@ use mortar_api::heal::{
 use mortar_api::peer::{Detach, List, Members, Probe, Probed, Recover};
 use mortar_api::pool::{PoolVersions, ReplacedNode, Save, Saved, Versions};
 use mortar_api::profile::{BrickProfile, BrickTop, Profile, Top};
+use mortar_api::quota::{LimitList, Sizes};
 use mortar_api::rebalance::{self, Started};
 use mortar_api::status::{GetPoolStatus, PoolStatus};
 use mortar_api::volume::{
@@ -50,6 +51,8 @@ pub enum Answer {
     Pool(Box<PoolStatus>),
     Profile(Vec<BrickProfile>),
     Top(Vec<BrickTop>),
+    Limits(LimitList),
+    Sizes(Sizes),
     Clients(ClientList),
     Invited(Invited),
     /// By volume.
@@ -66,6 +69,8 @@ impl Answer {
             Self::Changed(changed) => &changed.warnings,
             Self::Removal(removal) => &removal.warnings,
             Self::Started(started) => &started.warnings,
+            Self::Limits(list) => &list.warnings,
+            Self::Sizes(sizes) => &sizes.warnings,
             Self::Members(members) => &members.notes,
             _ => &[],
         }
@@ -136,6 +141,9 @@ pub async fn execute(client: &Client, command: &Command) -> Result<Answer, CallE
         Command::VolumeTop { name, brick, limit, .. } => {
             Answer::Top(client.call(&Top { volume: name, brick, limit }).await?)
         }
+        Command::ChangeQuota(change) => Answer::Changed(client.call(&change).await?),
+        Command::ListLimits(list) => Answer::Limits(client.call(&list).await?),
+        Command::Du(sizes) => Answer::Sizes(client.call(&sizes).await?),
         // For `mortar top` this is only the first request; `crate::top` does the rest.
         Command::PoolStatus | Command::PoolTop { .. } => Answer::Pool(Box::new(client.call(&GetPoolStatus {}).await?)),
         Command::HealInfo { name, .. } | Command::HealCount { name, .. } => {

@@ -40,6 +40,9 @@ pub enum Top {
     /// Who keeps the volumes busy now: bricks, clients, files
     #[command(override_usage = "top [<VOLNAME>]")]
     Top { volume: Option<String> },
+    /// The size of a folder and of the largest folders in it, on a volume with quota
+    #[command(override_usage = "du <VOLNAME> [<PATH>]")]
+    Du { volume: String, path: Option<String> },
     /// Show the slow operations of a mount on this machine, and where the time went
     Trace(Trace),
     /// Look at what this host lacks to serve or mount volumes, and whether others are reached
@@ -280,6 +283,20 @@ pub enum Volume {
                       rebalance and let it go on; watch shows its status until it has ended."
     )]
     Rebalance { name: String, words: Vec<String> },
+    /// Limit the bytes or the files in folders
+    #[command(
+        override_usage = "volume quota <VOLNAME> {enable|disable|list [<path> ...]| list-objects [<path> ...] | remove <path>| remove-objects <path> | default-soft-limit <percent>}
+volume quota <VOLNAME> {limit-usage <path> <size> [<percent>]}
+volume quota <VOLNAME> {limit-objects <path> <number> [<percent>]}
+volume quota <VOLNAME> {alert-time|soft-timeout|hard-timeout} {<time>}"
+    )]
+    Quota {
+        name: String,
+        #[arg(allow_hyphen_values = true)]
+        words: Vec<String>,
+    },
+    #[command(hide = true, override_usage = "volume inode-quota <VOLNAME> enable")]
+    InodeQuota { name: String, verb: String },
     /// Compare the replicas of a volume beyond what the changelogs say; reads only
     #[command(override_usage = "volume verify <VOLNAME>")]
     Verify { name: String },
@@ -287,10 +304,6 @@ pub enum Volume {
     Help { surplus: Vec<String> },
     // GlusterFS's other commands. They are declared so that abbreviations mean the same as in GlusterFS; those that are
     // not served are answered with a message.
-    #[command(hide = true)]
-    Quota(Unserved),
-    #[command(hide = true)]
-    InodeQuota(Unserved),
     /// Count the calls to a volume's bricks, and how long they take
     #[command(
         override_usage = "volume profile <VOLNAME> {start|info [peek|incremental [peek]|cumulative|clear]|stop} [nfs]"

@@ -18,6 +18,7 @@ pub mod growth;
 pub mod plan;
 pub mod profile;
 pub mod prompt;
+pub mod quota;
 pub mod run;
 mod shell;
 mod state;

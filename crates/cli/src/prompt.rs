@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, Write};
 
+use mortar_api::quota::QuotaAction;
 use mortar_api::volume::Layout;
 
 use crate::Command;
@@ -35,6 +36,9 @@ pub fn question(command: &Command) -> Option<&'static str> {
         ),
         Command::Access(AccessCommand::RevokeMember(_)) => {
             Some("The member's bricks will be down until a new machine takes its place. Do you want to continue?")
+        }
+        Command::ChangeQuota(change) if change.action == QuotaAction::Disable => {
+            Some("Disabling quota will delete all the quota configuration. Do you want to continue?")
         }
         Command::Growth(growth) => gluster_growth::question(growth),
         _ => None,

@@ -6,8 +6,9 @@ use mortar_logic::distribute::assign::{self, needs_fix};
 use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, LayoutSlot, Part};
 use mortar_logic::distribute::merge;
 use mortar_logic::distribute::space::Usage;
+use mortar_logic::quota::LimitedSpace;
 use mortar_types::fop::{AckReply, Ipc, Lookup, Setxattr, Statfs, StatfsReply};
-use mortar_types::{Context, Dict, Errno, Fops, Gfid, Outcome, Reply, SubvolId, SubvolMap, Value};
+use mortar_types::{Context, Dict, Errno, Fops, Gfid, Outcome, Reply, SubvolId, SubvolMap, Value, keys};
 
 use crate::Distribute;
 use crate::namespace::directory::{Directories, XATTR_COMMIT_HASH};
@@ -16,7 +17,7 @@ use crate::namespace::heal::layout_locks;
 use crate::namespace::view::View;
 use crate::state::members::Members;
 use crate::state::memory::Memories;
-use crate::state::subvols::{failures, worst};
+use crate::state::subvols::{Replies, failures, worst};
 use crate::steps::ask::{look_everywhere, nameless};
 use crate::steps::lock::Locker;
 use crate::steps::own_requests::{internal, internal_xdata};
@@ -185,12 +186,22 @@ impl Admin {
     }
 
     /// Sums the space of all subvolumes. One that is down counts with its last known size, so the volume does not
-    /// shrink.
+    /// shrink. A limit above the inode takes the place of the sum.
     pub(super) async fn statfs(&self, ctx: &Context, request: &Statfs) -> Outcome<Reply> {
         let set = self.members.set();
         // Only the root is sure to be everywhere.
-        let request = Statfs { gfid: Gfid::ROOT, ..request.clone() };
-        let replies = set.broadcast(ctx, |_| true, &request).await;
+        let about =
+            |gfid| Statfs { gfid: Gfid::ROOT, xdata: Some(Dict::new().with(keys::LIMITED_SPACE, Value::Gfid(gfid))) };
+        let limits = |replies: &Replies<StatfsReply>| {
+            let told = replies.iter().filter_map(|(_, reply)| reply.as_ref()?.as_ref().ok());
+            told.map(|reply| LimitedSpace::of(reply.xdata.as_ref())).collect::<Vec<_>>()
+        };
+        let mut replies = set.broadcast(ctx, |_| true, &about(request.gfid)).await;
+        let told = limits(&replies);
+        if let Some(space) = told.iter().flatten().next().filter(|_| told.contains(&None)) {
+            // Only one subvolume has a file.
+            replies = set.broadcast(ctx, |_| true, &about(space.folder)).await;
+        }
         if !replies.iter().any(|(_, reply)| matches!(reply, Some(Ok(_)))) {
             return Err(worst(failures(&replies)));
         }
@@ -198,7 +209,10 @@ impl Admin {
             Some(Ok(reply)) => Some(set.get(id).note_space(reply.statfs)),
             _ => set.get(id).space_while_away(),
         });
-        let statfs = merge::statfs(parts).ok_or(Errno::EIO)?;
+        let mut statfs = merge::statfs(parts).ok_or(Errno::EIO)?;
+        if let Some(space) = limits(&replies).into_iter().flatten().reduce(LimitedSpace::beside) {
+            space.deem(&mut statfs);
+        }
         Ok(StatfsReply { statfs, xdata: None }.into())
     }
 

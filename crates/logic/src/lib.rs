@@ -16,6 +16,7 @@ pub mod overtaken;
 pub mod pace;
 pub mod pool;
 pub mod protection;
+pub mod quota;
 pub mod rebalance;
 pub mod receipts;
 pub mod recent;

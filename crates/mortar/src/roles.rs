@@ -117,6 +117,7 @@ fn play(role: Top) -> ExitCode {
         Top::Status
         | Top::Explain { .. }
         | Top::Top { .. }
+        | Top::Du { .. }
         | Top::Client(_)
         | Top::Peer(_)
         | Top::Pool(_)

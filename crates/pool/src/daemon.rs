@@ -141,6 +141,7 @@ fn keep_processes(mortard: &Arc<Mortard>, tasks: &mut JoinSet<()>) {
     tasks.spawn(Arc::clone(supervisor).follow());
     tasks.spawn(Arc::clone(supervisor).stop_strays());
     tasks.spawn(ages::keep(Arc::clone(&mortard.ages), Arc::clone(supervisor)));
+    tasks.spawn(Arc::clone(&mortard.rounds).keep(Arc::clone(&mortard.node)));
     let mortard = Arc::clone(mortard);
     tasks
         .spawn(async move { rebalance_reports::follow(&mortard.node, &mortard.supervisor, &mortard.rebalances).await });

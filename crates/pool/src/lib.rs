@@ -19,6 +19,7 @@
 //! | `switch` | what `mortar adopt` and `mortar release` do while this node's daemon does not run |
 //! | `mortard` | `Mortard`: all parts side by side, for the operations that need several |
 //! | `observe`, `heal`, `bricks` | this node's and the pool's state; questions about heal; brick directories, their ages and marks |
+//! | `quota` | the sizes of folders on the bricks; the rounds that share limits |
 //! | `supervisor` | the processes of bricks, heald and rebalances |
 //! | `clients` | port 24007: volfiles, portmap, the witness |
 //! | `connect` | the daemon's own connections to a volume's bricks |
@@ -44,6 +45,7 @@ mod mortard;
 mod observe;
 mod options;
 mod paths;
+mod quota;
 mod supervisor;
 pub mod switch;
 pub mod volgen;

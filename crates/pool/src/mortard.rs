@@ -11,6 +11,7 @@ use crate::members::node::{Node, StartError};
 use crate::observe::Observer;
 use crate::observe::intervals::Intervals;
 use crate::options::Options;
+use crate::quota::rounds::Rounds;
 use crate::supervisor::rebalance_reports::Jobs;
 use crate::supervisor::{Settings, Supervisor};
 
@@ -27,6 +28,7 @@ pub(crate) struct Mortard {
     pub observer: Observer,
     pub intervals: Intervals,
     pub volume_locks: VolumeLocks,
+    pub rounds: Arc<Rounds>,
 }
 
 impl Mortard {
@@ -57,6 +59,7 @@ impl Mortard {
             observer: Observer::default(),
             intervals: Intervals::default(),
             volume_locks: VolumeLocks::default(),
+            rounds: Arc::default(),
         }))
     }
 }

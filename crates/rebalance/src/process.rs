@@ -175,6 +175,7 @@ impl Handler for Answers {
             | Request::Progress { .. }
             | Request::Crawls { .. }
             | Request::Files { .. }
+            | Request::Quota { .. }
             | Request::ServedHosts
             | Request::Trace { .. } => Reply::Error { message: "this is a rebalance, not a heal daemon".to_owned() },
         }

@@ -217,6 +217,19 @@ pub const CLOSED: &str = "mortar.closed";
 pub const ANSWERED: &str = "mortar.answered";
 /// In the reply to a change with [`ANSWERED`]: the brick had to use that space, and the client must stop answering early.
 pub const USED_SPARE_ROOM: &str = ANSWERED;
+/// On a change that a brick has refused with EDQUOT: another copy has made it, so this one may exceed a limit a little.
+pub const FOLLOWS: &str = "mortar.follows";
+/// On LINK and MKDIR: it is the first step of a rename, so it adds nothing to the limits above both names.
+pub const RENAMES: &str = "mortar.renames";
+/// In the reply to a change: how the limits above it stand (`mortar_logic::quota::Notice`).
+pub const LIMITED: &str = "mortar.limited";
+/// On STATFS: an inode. In the reply: the limits above it (`mortar_logic::quota::LimitedSpace`).
+pub const LIMITED_SPACE: &str = "mortar.limited-space";
+/// In the reply to STATFS: the figures are those of a limit, for the whole volume. The server also puts it on a request
+/// of a GlusterFS client, to ask the store for such a reply.
+pub const DEEM_STATFS: &str = "quota-deem-statfs";
+/// On STATFS of a GlusterFS client: it wants the disk's own figures.
+pub const IGNORE_DEEM_STATFS: &str = "ignore-deem-statfs";
 /// On WRITE and SETATTR: the time of the change, if it differs from the time in the credential.
 pub const WRITTEN_AT: &str = "mortar.written-at";
 
@@ -391,6 +404,7 @@ const KNOWN: &[&str] = &[
     THEN_SYNC,
     CLOSED,
     ANSWERED,
+    LIMITED,
     WRITTEN_AT,
     KEEP_LAST_NAME,
     ONLY_INODE,

@@ -47,6 +47,10 @@ fn obstacles(volume: &Volume) -> Vec<Finding> {
         let advice = format!("When it has nothing to heal: mortar volume set {name} {} none (or auto)", fence::OPTION);
         stop(Topic::Option, "GlusterFS has no witness for two replicas.", advice);
     }
+    if volume.has_quota() {
+        let advice = format!("Note its limits, and run: mortar volume quota {name} disable");
+        stop(Topic::Option, "GlusterFS cannot take over Mortar's quota.", advice);
+    }
     for (key, _) in volume.options.iter().filter(|(key, value)| key.contains(['\n', '=']) || value.contains('\n')) {
         stop(Topic::Option, &format!("GlusterFS cannot store the option {key}."), "Reset that option.".to_owned());
     }

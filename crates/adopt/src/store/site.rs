@@ -221,6 +221,7 @@ pub(super) fn volume(files: &Files, name: &str, node: Uuid, peers: &[SitePeer]) 
         roster_version: 0,
         created_ms: 0,
         task: removal,
+        limits: Vec::new(),
     };
     Ok(SiteVolume { volume, unserved: unserved(&info)?, ports, task })
 }

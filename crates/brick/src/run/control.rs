@@ -5,20 +5,25 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use mortar_api::process::{Reply, Request, StatusReply};
+use mortar_api::quota::QuotaQuestion;
 use mortar_rpc::control::Handler;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
-use super::{Event, file_system};
+use super::{Event, Running, file_system};
 use crate::options::BrickOptions;
 use crate::server::Brick;
+use crate::store::Store;
+use crate::upcall::PromiseLayer;
 
 pub(super) struct Control {
     path: PathBuf,
     volume_id: Uuid,
     port: u16,
     brick: Arc<Brick>,
+    store: Arc<Store>,
+    upcall: Arc<PromiseLayer>,
     events: mpsc::Sender<Event>,
     /// The runtime that serves clients. Work that may wait for the disk runs there.
     serving: Handle,
@@ -26,12 +31,14 @@ pub(super) struct Control {
 
 impl Control {
     /// Must be called in the runtime that serves clients.
-    pub(super) fn new(options: &BrickOptions, port: u16, brick: Arc<Brick>, events: mpsc::Sender<Event>) -> Self {
+    pub(super) fn new(options: &BrickOptions, port: u16, running: &Running, events: mpsc::Sender<Event>) -> Self {
         Self {
             path: options.store.root.clone(),
             volume_id: Uuid::from_bytes(options.store.volume_id.0),
             port,
-            brick,
+            brick: Arc::clone(&running.brick),
+            store: Arc::clone(&running.store),
+            upcall: Arc::clone(&running.stack.upcall),
             events,
             serving: Handle::current(),
         }
@@ -62,6 +69,18 @@ impl Control {
         }
     }
 
+    async fn quota(&self, question: QuotaQuestion) -> Reply {
+        if question == QuotaQuestion::Flush {
+            let upcall = Arc::clone(&self.upcall);
+            // This fails only when the brick ends.
+            let _ = self.serving.spawn(async move { drop(upcall.change_rules().await) }).await;
+        }
+        match self.store.answer(question).await {
+            Ok(answer) => Reply::Quota { answer },
+            Err(message) => Reply::Error { message },
+        }
+    }
+
     async fn send(&self, event: Event) -> Reply {
         match self.events.send(event).await {
             Ok(()) => Reply::Ok,
@@ -80,6 +99,7 @@ impl Handler for Control {
             Request::Observe => Reply::Observed(Box::new(self.brick.observe())),
             Request::ServedHosts => Reply::ServedHosts { hosts: self.brick.served_hosts() },
             Request::Files { limit } => self.files(limit).await,
+            Request::Quota { question } => self.quota(question).await,
             _ => Reply::Error { message: "this is a brick, not the heal daemon".to_owned() },
         }
     }

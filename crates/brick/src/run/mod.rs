@@ -193,6 +193,7 @@ async fn serve(options: &Options, mut brick_options: BrickOptions, control: &Han
     let running = Running::start(&brick_options)?;
     let brick = Arc::clone(&running.brick);
     tokio::spawn(Arc::clone(&running.store).commit_in_time(move |age| brick.announce_backlog(age)));
+    tokio::spawn(running.stack.clone().recall_near_limits());
     if let Some(make) = &options.set {
         running.brick.lead((make.0)());
     }
@@ -204,7 +205,7 @@ async fn serve(options: &Options, mut brick_options: BrickOptions, control: &Han
     let port = listener.local_address().map_or(options.port, |address| address.port());
     let _control = match &options.control {
         Some(path) => {
-            let handler = Arc::new(Control::new(&brick_options, port, Arc::clone(&running.brick), events.clone()));
+            let handler = Arc::new(Control::new(&brick_options, port, &running, events.clone()));
             let _entered = control.enter();
             let served = serve_control(path, handler);
             Some(served.map_err(|source| RunError::Control { path: path.clone(), source })?)

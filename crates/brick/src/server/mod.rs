@@ -86,6 +86,14 @@ impl Stack {
         let upcall = PromiseLayer::new(&locks, Arc::clone(&store) as _, options.upcall);
         Self { top: Arc::clone(&upcall) as Arc<dyn Fops>, locks, upcall, store }
     }
+
+    /// Has the mounts send what they have answered early, and learn the limits anew, whenever one comes near.
+    pub async fn recall_near_limits(self) {
+        loop {
+            self.store.until_limits_change().await;
+            drop(self.upcall.change_rules().await);
+        }
+    }
 }
 
 /// What all connections share.
@@ -215,6 +223,7 @@ impl Brick {
             clients,
             refused: self.refusals.recent(),
             held_up_ms: u64::try_from(held_up.as_millis()).unwrap_or(u64::MAX),
+            filling: self.stack.store.filling_folders(),
             ..Observed::default()
         }
     }

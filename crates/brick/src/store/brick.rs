@@ -32,6 +32,7 @@ use crate::store::fops::virtual_xattrs::VirtualXattrs;
 use crate::store::fops::xattrop::Changelogs;
 use crate::store::fops::xattrs::Xattrs;
 use crate::store::fops::xdata_answers::XdataAnswers;
+use crate::store::quota::Quota;
 use crate::store::upkeep::fsync::Syncing;
 use crate::store::upkeep::landfill::Landfill;
 use crate::store::upkeep::shared_sync::SharedSync;
@@ -49,6 +50,7 @@ pub(crate) struct StoreParts {
     pub(crate) landfill: Arc<Landfill>,
     /// Whether anything may have changed since [`super::Store::commit_in_time`] last began a sync.
     pub(crate) is_uncommitted: AtomicBool,
+    pub(super) quota: Quota,
     room: Room,
     aside: Aside,
     shared_sync: SharedSync,
@@ -76,10 +78,25 @@ impl StoreParts {
         let landfill = Arc::new(Landfill { tree: Arc::clone(&tree), intents: Arc::clone(&intents) });
         let (shared_sync, done) = (SharedSync::default(), Done::default());
         let is_uncommitted = AtomicBool::new(true);
-        Self { tree, index, change_list, intents, landfill, is_uncommitted, room, aside, shared_sync, done, hidden }
+        let quota = Quota::new(Arc::clone(&tree));
+        Self {
+            tree,
+            index,
+            change_list,
+            intents,
+            landfill,
+            is_uncommitted,
+            quota,
+            room,
+            aside,
+            shared_sync,
+            done,
+            hidden,
+        }
     }
 
     pub(super) fn reconfigure(&self, options: StoreOptions) {
+        self.quota.follow(options.quota.clone());
         self.tree.settings.replace(options);
         self.room.forget();
         self.own_root();
@@ -196,7 +213,7 @@ impl StoreParts {
             Request::Fstat(r) => self.stats().fstat(&r)?.into(),
             Request::Readlink(r) => self.stats().readlink(&r)?.into(),
             Request::Access(r) => self.stats().access(ctx, &r)?.into(),
-            Request::Statfs(r) => self.room.statfs(ctx, &r)?.into(),
+            Request::Statfs(r) => self.quota.with_limits(&r, self.room.statfs(ctx, &r)?).into(),
             Request::Setattr(r) => self.stats().setattr(ctx, &r)?.into(),
             Request::Fsetattr(r) => self.stats().fsetattr(ctx, &r)?.into(),
 
@@ -328,7 +345,7 @@ impl StoreParts {
     }
 
     pub(super) fn changes(&self) -> Changes<'_> {
-        Changes { tree: &self.tree, room: &self.room, syncing: self.syncing() }
+        Changes { tree: &self.tree, room: &self.room, syncing: self.syncing(), quota: &self.quota }
     }
 
     fn answers(&self) -> XdataAnswers<'_> {

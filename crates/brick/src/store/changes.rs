@@ -1,7 +1,7 @@
 //! The one place where a file's contents change, and where a change of names begins.
 //!
-//! Each change passes the same steps: the reserve of free space, the intent log, the list of changes, and
-//! the [watchers](crate::tree::watchers). The crate's `clippy.toml` keeps the system calls that change contents here.
+//! Each change passes the same steps: the reserve of free space, the intent log, the list of changes, the count
+//! for quota, and the [watchers](crate::tree::watchers). The crate's `clippy.toml` keeps the system calls that change contents here.
 
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
@@ -10,10 +10,11 @@ use std::sync::Arc;
 use mortar_sys::file::AllocFlags;
 use mortar_sys::{Loc, Result, file};
 use mortar_types::open_flags::{O_ACCMODE, O_RDWR, O_WRONLY};
-use mortar_types::{Context, Dict, EntryName, Errno, Fd, Gfid, Iatt, Request};
+use mortar_types::{Context, Dict, Effect, EntryName, Errno, Fd, Gfid, Iatt, Request};
 use parking_lot::MutexGuard;
 
 use crate::index::change_list;
+use crate::store::quota::{NamesCounted, Quota, SizeCounted};
 use crate::store::upkeep::fsync::Syncing;
 use crate::store::upkeep::space::Room;
 use crate::store::upkeep::spare_room::is_answered;
@@ -58,23 +59,43 @@ pub(crate) struct Changes<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) room: &'a Room,
     pub(crate) syncing: Syncing<'a>,
+    pub(crate) quota: &'a Quota,
+}
+
+/// A name in a directory.
+pub(crate) type Name<'a> = (&'a Parent, &'a EntryName);
+
+/// A change of names under way. The caller holds the entry locks, and keeps this until the change has ended.
+#[must_use]
+pub(crate) struct NameChange<'a> {
+    _watched: (Option<Watched<'a>>, Watched<'a>),
+    _counted: Option<NamesCounted<'a>>,
 }
 
 impl<'a> Changes<'a> {
-    /// The step before a name is removed or moved. The caller holds the directory's entry lock, and keeps the result
-    /// until the change has ended.
-    pub(crate) fn name(&self, parent: &'a Parent, name: &'a EntryName) -> Result<Watched<'a>> {
+    /// The step before a name is removed, or is given to `coming`.
+    pub(crate) fn name(&self, ctx: &Context, name: Name<'a>, coming: Option<&Arc<Inode>>) -> Result<NameChange<'a>> {
+        Ok(NameChange { _watched: (None, self.watch(name)?), _counted: self.quota.names(ctx, name, None, coming) })
+    }
+
+    /// As [`Self::name`], for a name that is made, and so takes up space.
+    pub(crate) fn new_name(&self, caller: Caller<'_>, name: Name<'a>, coming: &Arc<Inode>) -> Result<NameChange<'a>> {
+        self.room.check(caller.ctx, caller.xdata)?;
+        self.name(caller.ctx, name, Some(coming))
+    }
+
+    /// The step before a rename.
+    pub(crate) fn moved_name(&self, ctx: &Context, old: Name<'a>, new: Name<'a>) -> Result<NameChange<'a>> {
+        let watched = (Some(self.watch(old)?), self.watch(new)?);
+        Ok(NameChange { _watched: watched, _counted: self.quota.names(ctx, new, Some(old), None) })
+    }
+
+    fn watch(&self, (parent, name): Name<'a>) -> Result<Watched<'a>> {
         debug_assert!(parent.inode.are_entries_changing(), "a name changes only under the lock of its directory");
         if self.tree.settings.get().lists_changes {
             self.syncing.change_list.note(parent.gfid());
         }
         self.tree.watchers.begin(Change::Name { parent: parent.gfid(), name }, parent.at(name))
-    }
-
-    /// As [`Self::name`], for a name that is made, and so takes up space.
-    pub(crate) fn new_name(&self, caller: Caller<'_>, parent: &'a Parent, name: &'a EntryName) -> Result<Watched<'a>> {
-        self.room.check(caller.ctx, caller.xdata)?;
-        self.name(parent, name)
     }
 
     /// The step before a file gets another name. The intent log can no longer promise it under its first one.
@@ -90,11 +111,13 @@ impl<'a> Changes<'a> {
     }
 
     /// The step before an inode's attributes, xattrs or marks change.
-    pub(crate) fn attributes(&self, ctx: &Context, request: &Request, gfid: Gfid) -> Changing {
+    pub(crate) fn attributes(&self, ctx: &Context, request: &Request, gfid: Gfid) -> (Changing, Option<SizeCounted>) {
         if change_list::lists_attributes(ctx, request) && self.tree.settings.get().lists_changes {
             self.syncing.change_list.note(gfid);
         }
-        self.tree.inodes.get(gfid).changing()
+        // Its mode and an xattr make a file a link file, which counts nothing.
+        let counted = (request.effect() != Effect::Marks).then(|| self.quota.size(ctx, gfid)).flatten();
+        (self.tree.inodes.get(gfid).changing(), counted)
     }
 
     /// Writes to a file whose attributes are `pre`. The caller holds the inode's lock, and syncs the write if it
@@ -169,6 +192,7 @@ impl<'a> Changes<'a> {
         change: impl FnOnce() -> Result<usize>,
     ) -> Result<Edited> {
         let loc = Loc::Fd(open.fd());
+        let _counted = (range.end > pre.size).then(|| self.quota.size(ctx, open.inode.gfid));
         let _watched = self.tree.watchers.begin(Change::Contents { gfid: open.inode.gfid, range }, loc)?;
         let bytes = change()?;
         self.tree.attributes().touch_contents(ctx, &open.inode, loc);

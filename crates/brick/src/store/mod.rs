@@ -8,13 +8,14 @@
 //! brick     the store's state, and the table from a request to its function
 //! changes   the steps that every change of contents or names takes
 //! fops/     one file for each family of requests
+//! quota/    the sizes of folders, and their limits
 //! upkeep/   syncs, replay, free space, the landfill, the health check
 //! ```
 //!
 //! Invariants:
 //! * No symbolic link below the brick is ever followed, and no name has a slash: nothing outside the brick is reached.
 //! * `.glusterfs` is never seen nor touched through a name.
-//! * No inode's lock is held across an await: the only awaits are in this file.
+//! * No inode's lock is held across an await: the only awaits are in this file, and for rounds of `quota`.
 //! * What was acknowledged after an fsync is on disk, or the fd says EIO from then on.
 //!
 //! It can fail with whatever the file system says: ENOSPC, EDQUOT, EIO and EROFS are answered as they are.
@@ -23,6 +24,7 @@ mod brick;
 mod changes;
 mod fops;
 mod opening;
+mod quota;
 mod upkeep;
 
 use std::sync::Arc;
@@ -30,6 +32,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use brick::StoreParts;
+use mortar_api::quota::{FillingFolder, QuotaAnswer, QuotaQuestion};
 use mortar_types::{Context, Errno, Failure, Fops, Gfid, Outcome, Reply, Request, keys};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
@@ -148,6 +151,23 @@ impl Store {
         self.brick.index.pending_count()
     }
 
+    /// Answers the node's daemon.
+    ///
+    /// # Errors
+    /// A sentence: quota is off, or the disk fails.
+    pub async fn answer(&self, question: QuotaQuestion) -> Result<QuotaAnswer, String> {
+        self.brick.quota.answer(question).await
+    }
+
+    /// Returns when mounts must forget what they have learned of the limits, because one has come near.
+    pub async fn until_limits_change(&self) {
+        self.brick.quota.until_recall().await;
+    }
+
+    pub(crate) fn filling_folders(&self) -> Vec<FillingFolder> {
+        self.brick.quota.filling()
+    }
+
     /// Whether an inode lies below the directory `folder`.
     pub(crate) fn locate(&self, folder: Gfid, gfid: Gfid) -> Whereabouts {
         fops::below::whereabouts(&self.brick.tree, &self.brick.index, folder, gfid)
@@ -172,7 +192,11 @@ impl HoldsFiles for Store {
 #[async_trait]
 impl Fops for Store {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
-        let outcome = self.perform(ctx, request).await;
+        let admitted = self.brick.quota.admit(ctx, &request).await?;
+        let mut outcome = self.perform(ctx, request).await;
+        if let Some(admitted) = admitted {
+            admitted.end(&mut outcome);
+        }
         if outcome.as_ref().is_err_and(may_be_of_the_disk) {
             let checked = self.background.lock().health.as_ref().map(HealthCheck::ask);
             if let Some(checked) = checked {

@@ -42,6 +42,7 @@ impl StoreParts {
         health::sign(&brick.tree.root);
         brick.mark_listed_changes();
         brick.own_root();
+        brick.quota.follow(brick.tree.settings.get().quota.clone());
         Ok(brick)
     }
 

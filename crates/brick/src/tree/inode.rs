@@ -13,6 +13,7 @@ use mortar_types::{EntryName, Gfid, Mdata};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::intents::Stamp;
+use crate::tree::counted_file::CountedFile;
 use crate::tree::streak::Streak;
 
 /// Something read from disk once.
@@ -91,6 +92,8 @@ pub(crate) struct Inode {
     serial: Mutex<()>,
     memory: Mutex<InodeFacts>,
     streak: Mutex<Streak>,
+    /// Outlasts [`Self::forget`], which comes in the middle of a change.
+    counted: Mutex<Option<Box<CountedFile>>>,
 }
 
 /// See [`Inode::changing`].
@@ -113,6 +116,7 @@ impl Inode {
             serial: Mutex::new(()),
             memory: Mutex::new(InodeFacts::NOTHING),
             streak: Mutex::default(),
+            counted: Mutex::default(),
         }
     }
 
@@ -145,6 +149,10 @@ impl Inode {
 
     pub(crate) fn streak(&self) -> MutexGuard<'_, Streak> {
         self.streak.lock()
+    }
+
+    pub(crate) fn counted(&self) -> MutexGuard<'_, Option<Box<CountedFile>>> {
+        self.counted.lock()
     }
 
     /// Returns a guard that the caller holds during any change other than a write. The file has no streak meanwhile.

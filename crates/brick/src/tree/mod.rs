@@ -8,6 +8,7 @@
 //! remembering  inode          the locks and cached facts of each inode
 //!              identities     gfids and times of unchanged files, so that a listing reads no xattrs
 //!              streak         whether all changes of a file are synced, write by write
+//!              counted_file   the size and the names of a file, as quota has counted them
 //!              removed_dirs   removed directories that a process may still use
 //!              held_files     removed files that a client may still open
 //! attributes   attributes     what clients see of an inode, and its times (mdata has the rules for these)
@@ -20,6 +21,7 @@
 
 pub(crate) mod acl_text;
 pub(crate) mod attributes;
+pub(crate) mod counted_file;
 pub(crate) mod fds;
 pub(crate) mod gfid2path;
 pub(crate) mod handle_path;

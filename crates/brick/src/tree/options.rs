@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mortar_logic::quota::QuotaTerms;
 use mortar_types::{Errno, Gfid};
 
 use crate::tree::modes::ModeRule;
@@ -87,6 +88,8 @@ pub struct StoreOptions {
     pub lists_changes: bool,
     /// Told of every change, from the replay at the start on.
     pub watchers: Watchers,
+    /// `None`: the brick counts nothing.
+    pub quota: Option<QuotaTerms>,
 }
 
 impl StoreOptions {
@@ -116,6 +119,7 @@ impl StoreOptions {
             dirty_watchlist: vec!["trusted.afr.dirty".to_owned()],
             lists_changes: false,
             watchers: Watchers::default(),
+            quota: None,
         }
     }
 }

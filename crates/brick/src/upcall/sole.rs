@@ -7,7 +7,7 @@
 //! [`Recalled::SOLE`]: mortar_types::Recalled::SOLE
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mortar_types::fop::Statfs;
@@ -33,7 +33,7 @@ pub(super) struct SoleClient {
     /// The sole client for which all other clients have dropped their caches. Locked while they do so.
     pub(super) confirmed: tokio::sync::Mutex<Option<ClientId>>,
     /// Options are being changed, so no client may become a sole client: what it learned now would soon be stale.
-    rules_change: AtomicBool,
+    rules_changes: AtomicUsize,
 }
 
 /// The rules by which the brick judges changes may be replaced until this is dropped.
@@ -41,7 +41,7 @@ pub struct RulesChange<'a>(&'a SoleClient);
 
 impl Drop for RulesChange<'_> {
     fn drop(&mut self) {
-        self.0.rules_change.store(false, Ordering::SeqCst);
+        self.0.rules_changes.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
@@ -88,7 +88,7 @@ impl PromiseLayer {
     /// Returns a guard to hold while options change that decide which changes are allowed. Clients answer changes early
     /// by what the brick has allowed so far, so they first send those changes and then learn the new rules.
     pub async fn change_rules(&self) -> RulesChange<'_> {
-        self.sole.rules_change.store(true, Ordering::SeqCst);
+        self.sole.rules_changes.fetch_add(1, Ordering::SeqCst);
         let change = RulesChange(&self.sole);
         let mounts: Vec<ClientId> = {
             let clients = self.clients.read();
@@ -101,7 +101,7 @@ impl PromiseLayer {
     /// Whether the client is the sole client of the whole brick, only of the inodes that it claims, or of nothing.
     pub(super) async fn standing(&self, client: ClientId) -> Exclusivity {
         let is_mount = self.clients.read().get(&client).is_some_and(|client| client.promised.is_some());
-        if !is_mount || self.sole.rules_change.load(Ordering::SeqCst) {
+        if !is_mount || self.sole.rules_changes.load(Ordering::SeqCst) > 0 {
             return Exclusivity::Nowhere;
         }
         let is_alone = self.is_alone(client).await;

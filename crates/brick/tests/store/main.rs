@@ -15,6 +15,7 @@ mod logged_writes;
 mod model;
 mod page_cache;
 mod permission;
+mod quota;
 mod stress;
 mod support;
 mod syscalls;

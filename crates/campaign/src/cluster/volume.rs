@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use mortar_testkit::lab::Host;
 use mortar_testkit::tree;
 
-use super::{Cluster, VOLUME, insist, server_name};
+use super::{Cluster, MOUNT_POINT, VOLUME, insist, server_name};
 use crate::judge::bricks::Contents;
 use crate::setup::Layout;
 
@@ -50,7 +50,29 @@ impl Cluster {
             self.volume("set", "features.shard on features.shard-block-size 4MB")?;
         }
         self.volume("start", "")?;
-        self.await_whole(self.settings.patience())
+        self.await_whole(self.settings.patience())?;
+        if self.setup.quota {
+            for words in ["enable", "limit-usage / 1TB", "limit-objects / 10000000"] {
+                self.volume("quota", words)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the bricks have counted in a folder of the volume what `find` sees through a mount.
+    pub(crate) fn check_count(&self, client: &str, folder: &str) -> Result<()> {
+        let found =
+            self.host(client).ok_within(QUESTION_LIMIT, &format!("find {MOUNT_POINT}{folder} -printf '%y %s\\n'"))?;
+        let mut sums = [0; 3];
+        for (kind, size) in found.lines().filter_map(|line| line.split_once(' ')) {
+            sums[0] += if kind == "f" { size.parse::<u64>()?.next_multiple_of(512) } else { 0 };
+            sums[1 + usize::from(kind == "d")] += 1;
+        }
+        let told = self.admin_host().ok_within(QUESTION_LIMIT, &format!("mortar du {VOLUME} {folder} --json"))?;
+        let told: serde_json::Value = serde_json::from_str(&told)?;
+        let counted = ["bytes", "files", "directories"].map(|key| told["folder"]["used"][key].as_u64());
+        ensure!(counted == sums.map(Some), "find has {sums:?} bytes, files and directories, and the bricks {told}");
+        Ok(())
     }
 
     /// The bricks as `HOST:PATH`, by replica set.

@@ -31,7 +31,14 @@ pub(super) fn of_mounts(stage: &Stage) -> Result<()> {
 }
 
 pub(super) fn of_jobs(stage: &Stage) -> Result<()> {
-    toggle(stage, || if has_replicas(stage) { vec![OF_MOVERS, OF_HEALERS] } else { vec![OF_MOVERS] })
+    let mut limits = ["500GB", "1TB"].into_iter().cycle();
+    toggle(stage, || {
+        if stage.cluster.setup.quota {
+            // A lower limit voids all shares. The command is refused while a whole replica set is away.
+            drop(stage.cluster.volume("quota", &format!("limit-usage / {}", limits.next().unwrap_or_default())));
+        }
+        if has_replicas(stage) { vec![OF_MOVERS, OF_HEALERS] } else { vec![OF_MOVERS] }
+    })
 }
 
 pub(super) fn squash(stage: &Stage) -> Result<()> {

@@ -3,6 +3,7 @@
 mod copies;
 mod counters;
 mod files;
+pub(crate) mod fill;
 mod idle_dirs;
 mod idle_image;
 mod listings;
@@ -44,6 +45,7 @@ pub(crate) static WORKS: &[Work] = &[
     log::NEW_LOGS,
     idle_image::WORK,
     publish::WORK,
+    fill::WORK,
 ];
 
 #[derive(Debug)]
@@ -72,6 +74,8 @@ pub(crate) enum Trait {
     Lingers,
     /// It runs only on sharded volumes.
     Sharded,
+    /// It runs only on volumes with quota.
+    Quota,
     /// It runs only on mounts with the option `acl`.
     Acl,
     /// GlusterFS's client takes part, because the work needs no promise that only Mortar's mount gives.

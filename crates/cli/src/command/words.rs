@@ -3,6 +3,7 @@
 use mortar_api::access::{AcceptProbe, GetAudit, RevokeMember, Unsecure};
 use mortar_api::heal::{HealAction, Rule};
 use mortar_api::pool::ReplaceNode;
+use mortar_api::quota::GetSizes;
 use mortar_api::volume::{BrickRef, ClearLocks, RotateLogs};
 
 use super::{Command, GetState, HealView, Invocation, StateContent, StatusView};
@@ -13,6 +14,7 @@ use crate::grammar::{Peer, Pool, System, Top, Volume};
 use crate::growth::{self};
 use crate::plan;
 use crate::profile::{self};
+use crate::quota;
 
 pub(super) fn command_of(top: Top) -> Result<Invocation, String> {
     let command = match top {
@@ -43,6 +45,7 @@ pub(super) fn command_of(top: Top) -> Result<Invocation, String> {
         Top::Plan { words } => return Ok(Invocation::Plan(plan::parse(&words)?)),
         Top::Status => Command::PoolStatus,
         Top::Top { volume } => Command::PoolTop { volume },
+        Top::Du { volume, path } => Command::Du(GetSizes { volume, path: path.unwrap_or_else(|| "/".to_owned()) }),
         Top::Explain { code } => return Ok(Invocation::Explain(code)),
         Top::GetState { words } => Command::GetState(get_state(&words)?),
         Top::Help { .. } => return Ok(Invocation::Help(Topic::All)),
@@ -103,8 +106,8 @@ fn volume_command(volume: Volume) -> Result<Command, String> {
         Volume::ReplaceBrick { name, words } => Command::Growth(growth::replace(name, &words)?),
         Volume::ResetBrick { name, words } => Command::Growth(growth::reset(name, &words)?),
         Volume::Rebalance { name, words } => Command::Growth(growth::rebalance(name, &words)?),
-        Volume::Quota(_) => return unserved("volume quota", "use the quota of the bricks' file systems"),
-        Volume::InodeQuota(_) => return unserved("volume inode-quota", "use the quota of the bricks' file systems"),
+        Volume::Quota { name, words } => quota::quota(name, &words)?,
+        Volume::InodeQuota { name, verb } => quota::inode_quota(name, &verb)?,
         Volume::Profile { name, words } => profile::profile(name, &words)?,
         Volume::Top { name, words } => profile::top(name, &words)?,
         Volume::Statedump(_) => return unserved("volume statedump", "'get-state detail' has what can be told"),
@@ -206,7 +209,10 @@ fn status(words: &[String]) -> Result<Command, String> {
             }
             None if word == "nfs" => return unserved("volume status nfs", "NFS-Ganesha serves volumes over NFS"),
             None if word == "quotad" => {
-                return unserved("volume status quotad", "use the quota of the bricks' file systems");
+                return unserved(
+                    "volume status quotad",
+                    "bricks enforce the limits themselves; see 'volume quota VOLNAME list'",
+                );
             }
             None if at == 0 && name.is_some() => brick = Some(named_brick(word)),
             _ => return Err(String::new()),

@@ -15,6 +15,7 @@ use super::gluster_status;
 use super::plain_heal;
 use super::pool_status;
 use super::profile;
+use super::quota;
 use super::volume_words::{brick_count, peer_state, state_text, type_text};
 use crate::Command;
 use crate::client::CallError;
@@ -137,6 +138,9 @@ fn success(command: &Command, answer: &Answer) -> Output {
             Output::out(profile::profile(*action, *parts, bricks))
         }
         (Command::VolumeTop { by, limit, .. }, Answer::Top(bricks)) => Output::out(profile::top(*by, bricks, *limit)),
+        (Command::ChangeQuota(_), _) => Output::out("volume quota : success\n"),
+        (Command::ListLimits(request), Answer::Limits(list)) => Output::out(quota::gluster_list(request, list)),
+        (_, Answer::Sizes(sizes)) => Output::out(quota::sizes(sizes)),
         (Command::PoolReplaceNode(_), _) => Output::out("pool replace-node: success\n"),
         (_, Answer::Versions(versions)) => Output::out(pool_status::pool_versions(versions)),
         (_, Answer::HealProgress(nodes)) => Output::out(plain_heal::progress(nodes)),
@@ -194,6 +198,8 @@ fn failure(command: &Command, why: &str) -> Output {
         Command::Growth(growth) => gluster_growth::failure(growth, why),
         Command::Heal { name, action } => gluster_heal::not_started(name, *action, why),
         Command::VolumeTop { .. } => format!("{why}\nvolume top unsuccessful"),
+        Command::ChangeQuota(_) => format!("quota command failed : {why}"),
+        Command::ListLimits(_) => return Output::fail(format!("quota command failed : {why}"), 2),
         // GlusterFS's heal info is a program of its own: it complains on stdout and exits 254.
         Command::HealInfo { .. } | Command::HealSettle { .. } => {
             return Output { stdout: format!("{why}\nVolume heal failed.\n"), stderr: String::new(), code: 254 };

@@ -17,6 +17,7 @@ mod plain_heal;
 pub mod plan;
 pub mod pool_status;
 mod profile;
+mod quota;
 pub mod table;
 mod units;
 pub mod volume_words;

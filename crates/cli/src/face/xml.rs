@@ -9,7 +9,7 @@ use super::gluster::shown_value;
 use super::gluster_heal::{entry_name, exact_name, number, status, tally};
 use super::volume_words::peer_state;
 use super::xml_element::{Element, document, head, leaf, node, operation};
-use super::{Output, gluster, xml_growth, xml_profile, xml_status, xml_volume};
+use super::{Output, gluster, quota, xml_growth, xml_profile, xml_status, xml_volume};
 use crate::Command;
 use crate::client::CallError;
 use crate::command::HealView;
@@ -77,6 +77,8 @@ fn answered(command: &Command, answer: &Answer) -> Output {
         (Command::VolumeTop { by, limit, .. }, Answer::Top(bricks)) => {
             success(vec![xml_profile::top(*by, bricks, *limit)])
         }
+        (Command::ChangeQuota(_), _) => success(vec![node("volQuota", vec![])]),
+        (Command::ListLimits(request), Answer::Limits(list)) => success(vec![quota::xml_list(request.unit, list)]),
         (Command::Growth(growth), answer) => match xml_growth::answered(growth, answer) {
             Some(children) => Output::out(document(children)),
             None => gluster::render(command, &Ok(answer.clone())),

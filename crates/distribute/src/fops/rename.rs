@@ -541,13 +541,13 @@ async fn undo(root: &Context, pair: &RenameNames, source: Gfid, done: &[RenameSt
 }
 
 /// Builds the reply of a rename that was done as a link and an unlink.
-const fn as_renamed(linked: &EntryReply, unlinked: &ChangeReply) -> RenameReply {
+fn as_renamed(linked: &EntryReply, unlinked: &ChangeReply) -> RenameReply {
     RenameReply {
         stat: linked.stat,
         preoldparent: unlinked.pre,
         postoldparent: unlinked.post,
         prenewparent: linked.preparent,
         postnewparent: linked.postparent,
-        xdata: None,
+        xdata: linked.xdata.clone(),
     }
 }

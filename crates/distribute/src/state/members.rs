@@ -68,9 +68,9 @@ impl Members {
     }
 
     /// The subvolume to which the request can be passed unchanged. `None` if there are several subvolumes, if the only
-    /// one was replaced, or if the request has an fd of this layer.
+    /// one was replaced, if the request has an fd of this layer, or if it is a STATFS, which shows limits.
     pub(crate) fn hands_through<'s>(&self, set: &'s Subvols, request: &Request) -> Option<&'s Arc<Subvol>> {
-        if set.len() != 1 {
+        if set.len() != 1 || matches!(request, Request::Statfs(_)) {
             return None;
         }
         let (_, first) = set.iter().next()?;

@@ -79,6 +79,11 @@ faults! {
          of a volume takes one, and each directory two.\n\
          Ways out: delete files; add bricks; make the file system anew with more inodes (mkfs.ext4 -i 8192) and have the brick \
          filled again ('mortar volume reset-brick').";
+    FOLDER_FILLING = Warning "folder-filling", "A folder is beyond the soft limit of its quota.",
+        "Applications go on until the folder reaches its hard limit. From then on they get EDQUOT for whatever adds to it, and can \
+         still delete and rename.\n\
+         Ways out: delete files ('mortar du VOLUME PATH' lists the largest folders); raise the limit ('mortar volume quota VOLUME \
+         limit-usage PATH SIZE').";
     DISK_READ_ONLY = Error "disk-read-only", "The file system of a brick is read-only.",
         "Linux does that to a file system that it found damaged or could not write. The brick takes itself out of service, and the other \
          copies serve on.\n\

@@ -60,6 +60,7 @@ fn report() -> NodeReport {
         waiting: 0,
         doubts: Vec::new(),
         accuses: false,
+        filling: Vec::new(),
     };
     NodeReport {
         program: "0.1.0".to_owned(),
@@ -90,6 +91,7 @@ impl Pool {
             roster_version: 0,
             created_ms: 0,
             task: None,
+            limits: Vec::new(),
         };
         let state = PoolConfig {
             members: members.map(|member| (member.uuid, member)).collect(),

@@ -7,6 +7,7 @@ mod bricks;
 mod clients;
 mod disks;
 pub mod faults;
+mod folders;
 mod heal;
 mod jobs;
 mod members;
@@ -59,6 +60,7 @@ pub fn look(observed: &Observation<'_>) -> PoolStatus {
     let needed = bricks::needed(observed, &[&disks[..], &heals].concat());
     findings.extend([disks, bricks::find(observed), heals, needed].concat());
     findings.extend(clients::find(observed));
+    findings.extend(folders::find(observed));
     findings.extend(jobs::find(observed));
     findings.extend(pairs::find(observed));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));

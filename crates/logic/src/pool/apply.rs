@@ -7,7 +7,7 @@ use super::command::{Applied, Command};
 use super::options::{self, Scope};
 use super::refusal::Refusal;
 use super::v1::{Member, NewVolume, PoolConfig, Volume, VolumeState, put};
-use super::{change, create, fence, validate, version};
+use super::{change, create, fence, quota, validate, version};
 use crate::values::is_on;
 
 /// Applies a command; a refused one changes nothing.
@@ -72,6 +72,10 @@ fn carry_out(state: &mut PoolConfig, command: Command) -> Result<Applied, Refusa
         Command::Recover { survivor, pool_id, state: kept } => recover(state, survivor, pool_id, *kept),
         Command::ChangeAccess(change) => access::apply(state, change),
         Command::RotateKeys(change) => super::rotation::apply(&mut state.access, &change),
+        Command::ChangeQuota { volume, change } => {
+            let volume = volume_mut(state, &volume)?;
+            quota::apply(volume, change).map(|()| changed_volume(volume))
+        }
     }
 }
 
@@ -253,6 +257,9 @@ fn set_options(state: &mut PoolConfig, name: &str, wanted: &[(String, String)]) 
     let volume = volume_mut(state, name)?;
     // All are checked before the first is set.
     let resolved = validate::of_volume(volume, wanted)?;
+    if volume.has_quota() {
+        quota::check_fit(volume, &resolved)?;
+    }
     let (id, shards) = (volume.id, |(key, value): &(String, String)| key == "features.shard" && is_on(value));
     if resolved.iter().any(shards) && state.access.has_folders(id) {
         return Err(AccessRefusal::FolderOfSharded(name.to_owned()).into());
@@ -320,10 +327,12 @@ fn reset_options(state: &mut PoolConfig, name: &str, key: Option<&str>, force: b
     let volume = volume_mut(state, name)?;
     let known = known.transpose()?;
     let was: Vec<(String, String)> = volume.options.clone();
+    // As in GlusterFS, a reset of all options spares one that `quota enable` has set.
+    let spared = (known.is_none() && volume.has_quota()).then_some(quota::DEEM_STATFS);
     let mut protected = false;
     let mut dropped = false;
     volume.options.retain(|(set, _)| {
-        if known.is_some_and(|known| known != set) {
+        if known.is_some_and(|known| known != set) || spared == Some(set) {
             return true;
         }
         let keep = options::find(set).is_some_and(|option| option.never_reset() || (option.needs_force() && !force));

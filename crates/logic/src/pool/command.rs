@@ -5,6 +5,7 @@ use uuid::Uuid;
 
 use super::access::AccessChange;
 use super::change::{AddBricks, Removal, ReplaceBrick, Reset, StartRemoval, StartTask, Steer, TaskReport};
+use super::quota::QuotaChange;
 use super::rotation::RotationChange;
 use super::v1::{Member, NewBrick, NewVolume, PoolConfig, VolumeState};
 
@@ -109,6 +110,11 @@ pub enum Command {
     ChangeAccess(AccessChange),
     /// Needs pool version 4.
     RotateKeys(RotationChange),
+    /// Needs pool version 5.
+    ChangeQuota {
+        volume: String,
+        change: QuotaChange,
+    },
 }
 
 impl Command {

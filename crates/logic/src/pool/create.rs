@@ -49,6 +49,7 @@ pub(super) fn volume(state: &PoolConfig, new: &NewVolume) -> Result<Volume, Refu
         roster_version: 0,
         created_ms: new.created_ms,
         task: None,
+        limits: Vec::new(),
     })
 }
 

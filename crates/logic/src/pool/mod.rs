@@ -12,6 +12,7 @@
 //! | `v1`, `command`, `refusal` | the stored types, the entries of the log, the reasons to refuse one |
 //! | `apply` | what each command does, with `create` (new volumes), `change` (bricks and jobs) and `fence` (the witness) |
 //! | `access` | members' keys, the doors of volumes, clients and their rights |
+//! | `quota` | the limits of a volume |
 //! | `options`, `served`, `groups` | the options that exist, what Mortar does with each, named sets of them |
 //! | `validate`, `hint` | checks of option values, and suggestions for misspelt names |
 //! | `version` | which pool version a command needs |
@@ -30,6 +31,7 @@ pub mod groups;
 pub mod hint;
 pub mod old_marks;
 pub mod options;
+pub mod quota;
 mod refusal;
 pub mod rotation;
 pub mod served;

@@ -89,6 +89,8 @@ pub enum Refusal {
     Change(#[from] super::change::refusal::ChangeRefusal),
     #[error(transparent)]
     Access(#[from] AccessRefusal),
+    #[error(transparent)]
+    Quota(#[from] super::quota::QuotaRefusal),
     /// The log's first entry came twice.
     #[error("The pool is formed already")]
     AlreadyFormed,
@@ -108,7 +110,8 @@ impl Refusal {
             Self::Change(refusal) => refusal.kind(),
             Self::Access(AccessRefusal::NoSuchClient(_) | AccessRefusal::NoInvitation) => RefusalKind::NotFound,
             Self::Access(AccessRefusal::BadName(_) | AccessRefusal::BadRights(_)) => RefusalKind::Invalid,
-            Self::Access(_) => RefusalKind::Conflict,
+            Self::Quota(super::quota::QuotaRefusal::BadLimit(_)) => RefusalKind::Invalid,
+            Self::Access(_) | Self::Quota(_) => RefusalKind::Conflict,
             Self::NoSuchVolume(_) | Self::NotAMember(_) | Self::NoSuchBrick { .. } => RefusalKind::NotFound,
             Self::NoSuchOption { .. } | Self::NoSuchOptionToReset { .. } => RefusalKind::NotFound,
             Self::VolumeExists(_)

@@ -17,7 +17,7 @@ use super::v1::PoolConfig;
 /// The version assumed for programs and pools that state none.
 pub const FIRST: u32 = 1;
 /// The newest version that this program knows.
-pub const NEWEST: u32 = 4;
+pub const NEWEST: u32 = 5;
 
 impl Command {
     /// The lowest pool version whose log may hold this command.
@@ -27,6 +27,7 @@ impl Command {
             Self::RaiseVersion { .. } => 2,
             Self::ChangeAccess(_) => super::access::VERSION,
             Self::RotateKeys(_) => super::rotation::VERSION,
+            Self::ChangeQuota { .. } => super::quota::VERSION,
             _ => FIRST,
         }
     }

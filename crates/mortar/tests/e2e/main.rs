@@ -35,6 +35,7 @@ mod mappings;
 mod old_contents;
 mod old_volfile;
 mod outage;
+mod quota;
 mod root_squash;
 mod rotation;
 mod routines;

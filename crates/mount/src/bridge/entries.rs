@@ -172,7 +172,8 @@ impl NameOperations<'_> {
     /// leaves both names, and no data is lost.
     async fn relink(self, gfid: Gfid, name: Bytes, (new_parent, new_name): (Gfid, Bytes)) -> Result<()> {
         let (parent, call, only) = (self.parent.gfid, self.call, Dict::new().with(keys::ONLY_INODE, Value::Gfid(gfid)));
-        call.ask(Link { gfid, new_parent, new_name: new_name.clone(), xdata: None }).await?;
+        let xdata = Some(Dict::new().with(keys::RENAMES, Value::Int(1)));
+        call.ask(Link { gfid, new_parent, new_name: new_name.clone(), xdata }).await?;
         let refusal = match call.ask(Unlink { parent, name, flags: 0, xdata: Some(only.clone()) }).await {
             Ok(reply) => {
                 self.learn(parent, &reply.post, reply.xdata.as_ref());
@@ -200,7 +201,7 @@ impl NameOperations<'_> {
         if !stat.is_dir() {
             return self.relink(stat.gfid, name, new).await.map(|()| stat.gfid);
         }
-        let xdata = self.parent.known.fresh_gfid();
+        let xdata = self.parent.known.fresh_gfid().map(|xdata| xdata.with(keys::RENAMES, Value::Int(1)));
         call.ask(Mkdir { parent: new.0, mode: 0o700, umask: 0, name: new.1.clone(), xdata }).await?;
         match self.rename_over(name, new.clone()).await {
             // Another caller put something into the directory that we made: the name is taken.

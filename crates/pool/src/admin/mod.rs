@@ -17,6 +17,7 @@
 //! | `brick_maintenance` | clearing locks, rotating logs |
 //! | `heal`, `rebalance` | commands for heald and for rebalances, and their progress |
 //! | `status`, `profile`, `observe` | what runs where; what bricks have counted; the pool's status and history |
+//! | `quota` | limits on folders, and their sizes |
 //! | `version` | the nodes' programs, the pool's version, saving the configuration |
 //! | `hooks` | the admin's scripts on all members around a change |
 
@@ -38,6 +39,7 @@ mod observe;
 mod options;
 mod peer;
 mod profile;
+mod quota;
 mod rebalance;
 mod replace_node;
 mod rotation;
@@ -75,7 +77,8 @@ pub(crate) fn peer_router(mortard: Arc<Mortard>) -> Router {
     let router = internal::routes(join::routes(api_routes(Router::new())));
     let router = volume_locks::internal_routes(switch::internal_routes(profile::internal_routes(router)));
     let router = observe::internal_routes(version::internal_routes(takeover::routes(inspection::routes(router))));
-    let router = trail::internal_routes(doors::internal_routes(clients::internal_routes(router)));
+    let router =
+        trail::internal_routes(doors::internal_routes(clients::internal_routes(quota::internal_routes(router))));
     let door = axum::middleware::from_fn_with_state(Arc::clone(&mortard.node), strangers::door);
     router.layer(axum::extract::DefaultBodyLimit::max(REQUEST_BYTES_MAX)).layer(door).with_state(mortard)
 }
@@ -83,6 +86,6 @@ pub(crate) fn peer_router(mortard: Arc<Mortard>) -> Router {
 fn api_routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     let router =
         trail::routes(doors::routes(clients::routes(rotation::routes(bricks::routes(rebalance::routes(router))))));
-    let router = heal::routes(options::routes(volume::routes(status::routes(peer::routes(router)))));
+    let router = heal::routes(options::routes(volume::routes(status::routes(peer::routes(quota::routes(router))))));
     profile::routes(observe::routes(brick_maintenance::routes(replace_node::routes(version::routes(router)))))
 }

@@ -218,6 +218,7 @@ impl BrickSampler {
             waiting: 0,
             doubts: Vec::new(),
             accuses: false,
+            filling: observed.filling.clone(),
         };
         let name = format!("{}:{}", brick.host, brick.path);
         let pid = self.running.map(|(pid, _)| pid);

@@ -196,6 +196,7 @@ mod tests {
             roster_version: 0,
             created_ms: 0,
             task: None,
+            limits: Vec::new(),
         };
         (0..count).map(volume).map(|volume| (volume.name.clone(), volume)).collect()
     }

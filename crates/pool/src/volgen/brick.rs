@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use mortar_logic::pool::{Volume, VolumeLayout, brick_number};
+use mortar_logic::quota::QuotaTerms;
 use mortar_types::keys;
 
 use super::client::io_stats_options;
@@ -64,9 +65,7 @@ pub fn brick(volume: &Volume, index: usize, around: Surroundings<'_>) -> Option<
     marker.set("quota-version", "0");
     graph.layer(volume, "features/barrier");
     index_layer(&mut graph, volume, path);
-    let quota = graph.layer(volume, "features/quota");
-    quota.set("volume-uuid", volume.name.as_str());
-    quota.set("server-quota", values.get("features.quota").unwrap_or("off"));
+    quota_layer(&mut graph, volume, &values);
     let stats = graph.stack(path.to_owned(), "debug/io-stats");
     stats.set("unique-id", path);
     stats.set("volume-id", id.as_str());
@@ -88,6 +87,20 @@ fn index_layer(graph: &mut Graph, volume: &Volume, path: &str) {
     if matches!(volume.layout, VolumeLayout::Replicate { .. }) {
         // Only Mortar's bricks know this option.
         index.set("changed-directories", "on");
+    }
+}
+
+fn quota_layer(graph: &mut Graph, volume: &Volume, values: &Values<'_>) {
+    let quota = graph.layer(volume, "features/quota");
+    quota.set("volume-uuid", volume.name.as_str());
+    quota.set("server-quota", values.get("features.quota").unwrap_or("off"));
+    // Only Mortar's bricks know these options.
+    if volume.has_quota() {
+        quota.set(QuotaTerms::SETS, volume.subvolumes().to_string());
+    }
+    if !volume.limits.is_empty() {
+        let limits = volume.limits.iter().map(|limit| (limit.id, volume.bounds(limit)));
+        quota.set(QuotaTerms::LIMITS, QuotaTerms::print_limits(limits));
     }
 }
 

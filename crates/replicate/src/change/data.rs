@@ -18,6 +18,7 @@ use mortar_types::fop::{Fsync, Write};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
 use mortar_types::{ChildSet, Context, Dict, Errno, Iatt, Moment, Outcome, Reply, Request, SubvolMap, Value, keys};
 
+use super::follow::follow;
 use super::led::{Caller, Leads, RepeatId, hear_copy_behind, stay_if_shared, tell_copy_behind};
 use super::unsynced::Unsynced;
 use super::{Tries, stale_stat};
@@ -150,7 +151,7 @@ impl DataChanges {
         let appends_to = appends_to(&request, fd.as_deref());
         let sessions = self.children.disk_sessions();
         let locked = Context { granted_at, ..ctx.clone() };
-        let sending = self.fds.send(&locked, &request, sent_to, fd.as_ref());
+        let sending = self.send(&locked, &request, Targets { all: sent_to, ..targets }, fd.as_ref());
         let (mut replies, was_alone) = order.watch(sending).await;
         fail_short_writes(&mut replies, self.children.arbiters);
         let terms = Terms { slot: Slot::Data, quorum: self.children.quorum, good: Some(targets.good), refused };
@@ -201,6 +202,13 @@ impl DataChanges {
             tell_copy_behind(&request, &mut reply);
         }
         corrected.map(|()| reply)
+    }
+
+    async fn send(&self, ctx: &Context, request: &Request, to: Targets, fd: Option<&Arc<OpenFd>>) -> Replies {
+        let mut replies = self.fds.send(ctx, request, to.all, fd).await;
+        let again = |request, refusing| async move { self.fds.send(ctx, &request, refusing, fd).await };
+        follow(request, &mut replies, self.children.with_contents(to.good), again).await;
+        replies
     }
 
     /// Adapts an FSYNC, or the sync that follows a WRITE, to the `good` copies and to those that it is sent to.

@@ -16,6 +16,7 @@
 pub(crate) mod attributes;
 pub(crate) mod confirm;
 pub(crate) mod data;
+mod follow;
 pub(crate) mod led;
 pub(crate) mod lost;
 pub(crate) mod names;

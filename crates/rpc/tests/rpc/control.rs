@@ -25,6 +25,7 @@ impl Handler for Brick {
             | Request::RebalanceControl { .. }
             | Request::Observe
             | Request::Files { .. }
+            | Request::Quota { .. }
             | Request::ServedHosts
             | Request::Trace { .. } => std::future::pending().await,
         }

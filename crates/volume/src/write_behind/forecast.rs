@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_logic::changes::Change;
+use mortar_logic::quota::Notice;
 use mortar_logic::turns::Use;
 use mortar_types::fop::{
     ChangeReply, Create, CreateReply, EntryReply, Link, Mkdir, Rename, RenameReply, Rmdir, Unlink, Write, WriteReply,
@@ -46,6 +47,8 @@ const PATTERNS_MAX: usize = 16;
 const SET_ID_BITS: u32 = 0o6000;
 /// A file size that the file system of every brick supports: ext4 counts 2^32 blocks, and its smallest are 1 KiB.
 const FILE_BYTES_MAX: u64 = 1 << 42;
+/// The longest file that gets a second name early below a limit, where each name counts its length.
+const LINKED_BYTES_MAX: u64 = 16 << 10;
 
 pub(super) struct Forecast {
     pub(super) claims: Claims,
@@ -60,6 +63,8 @@ pub(super) struct Forecast {
     /// When the bricks last accepted a write.
     written: Option<Instant>,
     writable: WritableFiles,
+    /// A reply has told of a limit. Bricks keep room below limits only for the bytes that a mount can queue.
+    has_limits: bool,
     /// Advances with every recall. A reply is not learned from if its request was sent in an earlier epoch.
     pub(super) epoch: Epoch,
 }
@@ -92,6 +97,7 @@ impl Default for Forecast {
             names: Names::default(),
             written: None,
             writable: WritableFiles::default(),
+            has_limits: false,
             epoch: Epoch::default(),
         }
     }
@@ -264,12 +270,13 @@ impl Forecast {
     /// Only the second name of a file is certain: a volume may limit their number.
     fn link(&mut self, ctx: &Context, request: &Link, time: Timespec, now: Instant) -> Option<EarlyAnswer> {
         let (gfid, parent, name) = (request.gfid, request.new_parent, &request.new_name);
-        self.rights.allowed(ctx, parent, now)?;
+        let limits = self.rights.allowed(ctx, parent, now)?.limits;
         self.own(parent, InodeKind::Directory, now)?;
         if !self.rights.may_link(now) || !self.may_write(ctx, gfid, now) || !self.is_missing(parent, name) {
             return None;
         }
-        let stat = self.made.get_mut(gfid).filter(|stat| stat.nlink == 1)?;
+        let fits = |size| limits == Notice::Unlimited || size <= LINKED_BYTES_MAX;
+        let stat = self.made.get_mut(gfid).filter(|stat| stat.nlink == 1 && fits(stat.size))?;
         (stat.ctime, stat.nlink) = (utime::stored(stat.ctime, time)?, 2);
         let reply =
             EntryReply { stat: *stat, preparent: Iatt::default(), postparent: touched(parent, time, 0), xdata: None };
@@ -328,8 +335,9 @@ impl Forecast {
     fn rename(&mut self, ctx: &Context, request: &Rename, time: Timespec, now: Instant) -> Option<EarlyAnswer> {
         let old = (request.old_parent, request.old_name.clone());
         let new = (request.new_parent, request.new_name.clone());
-        self.rights.allowed(ctx, old.0, now)?;
-        self.rights.allowed(ctx, new.0, now)?;
+        if self.rights.allowed(ctx, old.0, now)?.limits != self.rights.allowed(ctx, new.0, now)?.limits {
+            return None;
+        }
         let gfid = self.own_file(old.0, &old.1, now)?;
         let alone_since = self.own(new.0, InodeKind::Directory, now)?;
         let replaced = match self.names.leads(new.0, &new.1, alone_since)? {
@@ -392,6 +400,10 @@ impl Forecast {
         let written = u32::try_from(request.data.len()).ok()?;
         let gfid = request.gfid;
         let end = request.offset.checked_add(written.into()).filter(|end| *end <= FILE_BYTES_MAX)?;
+        // A hole counts against a limit.
+        if self.has_limits && self.size(gfid).is_none_or(|size| request.offset > size) {
+            return None;
+        }
         let range = request.offset..end;
         match self.made.get_mut(gfid).map(|stat| (stat.size, writable::write(stat, range.clone(), time))) {
             Some((_, Some(()))) => {}

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use mortar_logic::changes::{Change, Watch};
+use mortar_logic::quota::Notice;
 use mortar_logic::turns::Use;
 use mortar_types::fop::{AckReply, ChangeReply, Ftruncate, Truncate};
 use mortar_types::open_flags::O_TRUNC;
@@ -59,7 +60,7 @@ impl Core {
         let mut outcome = match &request {
             Request::Lookup(lookup) if !lookup.name.is_empty() => self.look(ctx, request).await,
             Request::Readdirp(_) => self.look(ctx, request).await,
-            _ => self.child.call(ctx, request).await,
+            _ => self.call_with_freed_room(ctx, request).await,
         };
         if let (Some(request), Err(failure)) = (with_fd, &outcome)
             && matches!(failure.errno, Errno::EACCES | Errno::ENOENT | Errno::ESTALE)
@@ -75,6 +76,19 @@ impl Core {
             hide_parents(reply);
         }
         outcome
+    }
+
+    /// Calls the layer below, and again if a limit refuses the request while changes are queued: they may remove files.
+    async fn call_with_freed_room(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        let may_gain = request.kind().is_change() && !self.state.lock().queue.is_empty();
+        let again = may_gain.then(|| Box::new(request.clone()));
+        match (self.child.call(ctx, request).await, again) {
+            (Err(failure), Some(request)) if failure.errno == Errno::EDQUOT => {
+                self.wait(Wait::All).await?;
+                self.child.call(ctx, *request).await
+            }
+            (outcome, _) => outcome,
+        }
     }
 
     /// Repeats a request that the anonymous fd did not serve, because a chmod or a removal has overtaken it.
@@ -135,6 +149,10 @@ impl Core {
         if let Some(change) = effects.change {
             state.known.forget(&change);
             self.changes.note(change);
+        }
+        if outcome.as_ref().is_ok_and(|reply| Notice::of(reply.xdata()) == Notice::Crossed) {
+            // What has moved may take no more writes.
+            state.known.forget_all();
         }
         if let (Some(opens), Ok(reply)) = (effects.opens, outcome) {
             state.opened(opens, reply);

@@ -180,9 +180,14 @@ impl ClientSession {
     }
 
     /// Passes a request to the layers, and makes up for what its client does not know.
-    async fn pass_down(&self, bound: &AdmittedClient, ctx: &Context, request: Request) -> Outcome<Reply> {
+    async fn pass_down(&self, bound: &AdmittedClient, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         if bound.is_glusterfs && request.kind() == FopKind::Lookup {
             self.supersede_earlier_graphs();
+        }
+        if let (true, Request::Statfs(statfs)) = (bound.is_glusterfs, &mut request)
+            && !statfs.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::IGNORE_DEEM_STATFS))
+        {
+            statfs.xdata.get_or_insert_default().set(keys::DEEM_STATFS, mortar_types::Value::Int(1));
         }
         let top = &*self.brick.stack.top;
         let step = MoveStep::of(ctx, &request);

@@ -368,7 +368,8 @@ impl NewFiles<'_> {
         let preparent = self.tree.attributes().iatt_from(&parent.inode, parent.loc(), &parent_stat);
 
         let _entries = parent.inode.lock_entries();
-        let _watched = self.changes.new_name(Caller { ctx, xdata: request.xdata.as_ref() }, &parent, &name)?;
+        let _watched =
+            self.changes.new_name(Caller { ctx, xdata: request.xdata.as_ref() }, (&parent, &name), &node.inode)?;
         if request.xdata.as_ref().is_some_and(|xdata| xdata.contains(FORCE_REPLACE)) {
             self.remove_linkto(&parent, &name)?;
         }

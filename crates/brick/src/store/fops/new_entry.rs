@@ -15,14 +15,13 @@ use parking_lot::RwLockWriteGuard;
 use rustix::fs::Stat;
 
 use crate::intents::{Intents, Stamp};
-use crate::store::changes::{Caller, Changes};
+use crate::store::changes::{Caller, Changes, NameChange};
 use crate::tree::Tree;
 use crate::tree::attributes::has_xattr_namespace;
 use crate::tree::inode::{Cached, Fresh, Inode};
 use crate::tree::modes::ModeRule;
 use crate::tree::permission::Want;
 use crate::tree::resolve::{Parent, is_dir};
-use crate::tree::watchers::Watched;
 use crate::tree::{attributes, gfid2path, permission, resolve};
 
 const S_ISGID: u32 = 0o2000;
@@ -100,9 +99,12 @@ impl Creations<'_> {
     }
 
     /// Locks the directory, and begins the change of the name. The caller keeps the result until the entry is made.
-    pub(crate) fn begin<'a>(&'a self, creation: &'a Creation<'_>) -> Result<(Watched<'a>, RwLockWriteGuard<'a, ()>)> {
+    pub(crate) fn begin<'a>(
+        &'a self,
+        creation: &'a Creation<'_>,
+    ) -> Result<(NameChange<'a>, RwLockWriteGuard<'a, ()>)> {
         let entries = creation.parent.inode.lock_entries();
-        Ok((self.changes.new_name(creation.caller(), &creation.parent, &creation.name)?, entries))
+        Ok((self.changes.new_name(creation.caller(), (&creation.parent, &creation.name), &creation.inode)?, entries))
     }
 
     /// The mode to create with. The kernel, whose umask for this process is 0, lets a default ACL of the parent take

@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use mortar_sys::at::OpenFlags;
 use mortar_sys::xattr::{self, SetMode};
 use mortar_sys::{Loc, Result, at, file};
-use mortar_types::{Dict, Errno, Gfid, Timespec, Value};
+use mortar_types::{Context, Dict, Errno, Gfid, Pid, Timespec, Value};
 use rustix::fs::Timestamps;
 
 use crate::index::Index;
@@ -171,7 +171,7 @@ impl Replayer<'_> {
     fn restore_name(&self, opened: &OwnedFd, synced: &Synced) -> Result<()> {
         let parent = self.tree.parent(synced.parent)?;
         let _entries = parent.inode.lock_entries();
-        let _watched = self.changes.name(&parent, &synced.name)?;
+        let _watched = self.changes.name(&Context::internal(Pid::SELF_HEAL_DAEMON), (&parent, &synced.name), None)?;
         match at::link_fd(opened.as_fd(), parent.fd.as_fd(), synced.name.as_bytes()) {
             Err(Errno::EEXIST) => {
                 // This cannot happen on a file system that writes changes in their order, and only those have a log.

@@ -1,6 +1,7 @@
 //! Updates the forecast from the replies to requests that were waited for.
 
 use bytes::Bytes;
+use mortar_logic::quota::Notice;
 use mortar_types::fop::setattr_valid;
 use mortar_types::open_flags::O_ACCMODE;
 use mortar_types::{Context, Dict, Errno, Gfid, Outcome, Remarks, Reply, Request, keys};
@@ -102,6 +103,12 @@ impl Forecast {
         if outcome.as_ref().is_ok_and(|reply| Remarks::of(reply.xdata()).is_led) {
             return;
         }
+        let limits = outcome.as_ref().map_or(Notice::Unlimited, |reply| Notice::of(reply.xdata()));
+        self.has_limits |= limits != Notice::Unlimited;
+        if matches!(limits, Notice::Near | Notice::Crossed) {
+            cov_mark::hit!(change_near_a_limit_predicts_nothing);
+            return;
+        }
         match (lesson, outcome) {
             (Lesson::Made { parent, name, caller, asked, gfid }, Ok(reply)) => {
                 let (stat, directory) = match reply {
@@ -122,11 +129,11 @@ impl Forecast {
                     }
                     self.made.insert(*stat, now);
                 }
-                self.rights.allow(parent, directory, caller, now, Some((asked, *stat)));
+                self.rights.allow(parent, (directory, limits), caller, now, Some((asked, *stat)));
             }
             (Lesson::Removed { parent, name, caller }, Ok(Reply::ChangeReply(reply))) => {
                 self.names.learn(parent, &name, NameTarget::Nowhere, now);
-                self.rights.allow(parent, &reply.post, caller, now, None);
+                self.rights.allow(parent, (&reply.post, limits), caller, now, None);
                 self.rights.change_old(now);
             }
             (Lesson::Renamed { old, new, caller }, Ok(Reply::RenameReply(reply))) => {
@@ -134,13 +141,13 @@ impl Forecast {
                 if !reply.stat.gfid.is_null() {
                     self.names.learn(new.0, &new.1, leads(&reply.stat), now);
                 }
-                self.rights.allow(old.0, &reply.postoldparent, caller.clone(), now, None);
-                self.rights.allow(new.0, &reply.postnewparent, caller, now, None);
+                self.rights.allow(old.0, (&reply.postoldparent, limits), caller.clone(), now, None);
+                self.rights.allow(new.0, (&reply.postnewparent, limits), caller, now, None);
                 self.rights.change_old(now);
             }
             (Lesson::Linked { parent, name, caller }, Ok(Reply::EntryReply(reply))) => {
                 self.names.learn(parent, &name, leads(&reply.stat), now);
-                self.rights.allow(parent, &reply.postparent, caller, now, None);
+                self.rights.allow(parent, (&reply.postparent, limits), caller, now, None);
                 self.rights.linked = Some(now);
             }
             (Lesson::Seen { .. }, Ok(Reply::StatReply(reply))) => self.writable.see(&reply.stat),

@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use mortar_logic::quota::Notice;
 use mortar_types::{Context, Gfid, Iatt};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -33,6 +34,8 @@ pub(super) struct DirectoryRights {
     caller: Caller,
     allowed: Instant,
     place: Stickiness,
+    /// The limits above the directory.
+    pub(super) limits: Notice,
     /// The bricks have let the caller open the directory, too.
     pub(super) was_opened: bool,
     /// For each set of creation parameters: the attributes that the bricks gave the new inode. Shared with the
@@ -146,12 +149,12 @@ impl Rights {
         }
     }
 
-    /// Records that the bricks let the caller change names in the directory. `told` holds the directory's attributes
+    /// Records that the bricks let the caller change names in the directory. `told` and `limits` are the directory's,
     /// from the reply, and `pattern` describes the inode that was created, if any.
     pub(super) fn allow(
         &mut self,
         directory: Gfid,
-        told: &Iatt,
+        (told, limits): (&Iatt, Notice),
         caller: Caller,
         now: Instant,
         pattern: Option<(CreationParameters, Iatt)>,
@@ -159,7 +162,7 @@ impl Rights {
         let place = Stickiness::of(told);
         let known = self.directories.remove(&directory).filter(|known| known.caller == caller);
         let (patterns, was_opened) = known.map(|known| (known.patterns, known.was_opened)).unwrap_or_default();
-        let known = DirectoryRights { caller, allowed: now, place, was_opened, patterns };
+        let known = DirectoryRights { caller, allowed: now, place, limits, was_opened, patterns };
         if let Some((asked, stat)) = pattern {
             let mut patterns = known.patterns.lock();
             patterns.retain(|(known, _)| *known != asked);

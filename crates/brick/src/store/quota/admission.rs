@@ -1,0 +1,231 @@
+//! Judges a request before it is performed, and tells clients how the limits stand.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mortar_logic::distribute::linkto;
+use mortar_logic::quota::{Admission, Asker, Demand, Denial, Entry, Tally, Wish};
+use mortar_sys::Loc;
+use mortar_types::fop::{Link, Rename, Statfs, StatfsReply, Write};
+use mortar_types::open_flags::O_APPEND;
+use mortar_types::{Context, Errno, Gfid, Outcome, Reply, Request, Value, keys};
+use tokio::time::Instant;
+
+use super::counting::entry;
+use super::{Meter, Quota};
+use crate::tree::resolve;
+
+/// The flag of FALLOCATE.
+const PUNCH_HOLE: u32 = 2;
+
+/// A request that may be performed. Its room is reserved until this is dropped.
+pub(crate) struct Admitted {
+    meter: Arc<Meter>,
+    admission: Admission,
+}
+
+/// A request that may wait for rounds.
+struct Waiting<'a> {
+    meter: &'a Meter,
+    wish: Wish,
+}
+
+impl Quota {
+    /// `None` for a request that no limit concerns. Heals and moves of files are never refused.
+    ///
+    /// # Errors
+    /// EDQUOT. EXDEV for a directory that cannot be moved into a limit, so that `mv` copies it.
+    pub(crate) async fn admit(&self, ctx: &Context, request: &Request) -> Result<Option<Admitted>, Errno> {
+        let meter = (request.effect().is_change() && !ctx.is_internal()).then(|| self.meter.load_full()).flatten();
+        let Some((demand, meter)) = meter.and_then(|meter| Some((meter.demand(request)?, meter))) else {
+            return Ok(None);
+        };
+        let admission = meter.admit(&demand).await?;
+        Ok(Some(Admitted { meter, admission }))
+    }
+
+    /// Adds the limits above an inode to the reply, for a client that asks for them.
+    pub(crate) fn with_limits(&self, request: &Statfs, mut reply: StatfsReply) -> StatfsReply {
+        let (Some(meter), Some(xdata)) = (self.meter.load_full(), &request.xdata) else { return reply };
+        let (subject, deems) = (xdata.get_gfid(keys::LIMITED_SPACE), xdata.contains(keys::DEEM_STATFS));
+        let Some(subject) =
+            subject.filter(|gfid| !gfid.is_root()).or((deems || subject.is_some()).then_some(request.gfid))
+        else {
+            return reply;
+        };
+        let directory = meter.places(subject).first().copied().unwrap_or(subject);
+        let accounts = meter.accounts.lock();
+        // A client that is held to a folder has that as its root.
+        let is_inside =
+            subject == request.gfid || accounts.ledger.upwards(directory).any(|above| above == request.gfid);
+        match accounts.space(directory, deems).filter(|_| is_inside) {
+            Some(space) if deems => {
+                space.deem(&mut reply.statfs);
+                reply.xdata.get_or_insert_default().set(keys::DEEM_STATFS, Value::Int(1));
+            }
+            Some(space) => space.tell(&mut reply.xdata),
+            None => {}
+        }
+        reply
+    }
+}
+
+impl Admitted {
+    pub(crate) fn end(self, outcome: &mut Outcome<Reply>) {
+        if let Ok(reply) = outcome {
+            self.admission.notice.tell(reply.xdata_mut());
+        }
+    }
+}
+
+impl Drop for Admitted {
+    fn drop(&mut self) {
+        if self.admission.reserves() {
+            self.meter.accounts.lock().release(&self.admission);
+        }
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        if self.wish.is_waiting() {
+            self.meter.accounts.lock().withdraw(&mut self.wish);
+        }
+    }
+}
+
+impl Meter {
+    async fn admit(&self, demand: &Demand) -> Result<Admission, Errno> {
+        let mut waiting = Waiting { meter: self, wish: Wish::default() };
+        loop {
+            match self.with(|accounts| accounts.admit(demand, &mut waiting.wish)) {
+                Ok(admission) => return Ok(admission),
+                Err(Denial::Exceeds) => return Err(Errno::EDQUOT),
+                Err(Denial::Crosses) => return Err(Errno::EXDEV),
+                Err(Denial::Wait) => self.await_round(&mut waiting.wish).await,
+            }
+        }
+    }
+
+    async fn await_round(&self, wish: &mut Wish) {
+        let (began, sets) = (Instant::now(), self.accounts.lock().terms().sets);
+        self.rounds.wanted.notify_waiters();
+        loop {
+            let (ended, until) = (self.rounds.ended.notified(), self.rounds.deadline(began, sets));
+            if self.accounts.lock().is_answered(wish) {
+                return;
+            }
+            if Instant::now() >= until {
+                cov_mark::hit!(change_is_judged_without_a_round);
+                return self.accounts.lock().go_on_alone(wish);
+            }
+            let _timed_out = tokio::time::timeout_at(until, ended).await;
+        }
+    }
+
+    /// What a request would add. `None` if it will fail anyway, or if the mount learns nothing from its reply.
+    fn demand(&self, request: &Request) -> Option<Demand> {
+        let (sets, has_limits) = {
+            let accounts = self.accounts.lock();
+            (accounts.terms().sets, !accounts.terms().limits.is_empty())
+        };
+        if !has_limits {
+            return None;
+        }
+        let has = |key| request.xdata().is_some_and(|xdata| xdata.contains(key));
+        // Distribute renames a file between replica sets by a link and an unlink, too.
+        let is_step = has(keys::RENAMES) || has(keys::INTERNAL_FOP);
+        let in_directory = |parent| Demand { places: vec![parent], ..Demand::default() };
+        let demand = match request {
+            Request::Mknod(r) if has(keys::INTERNAL_FOP) && r.mode & 0o7777 == linkto::MODE => return None,
+            // The other sets get a directory after the one that checks the parent's layout.
+            Request::Mkdir(r) if is_step || sets > 1 && !has(keys::PREOP_PARENT_KEY) => in_directory(r.parent),
+            Request::Mkdir(r) => self.new_name(r.parent, &r.name, Tally::DIRECTORY)?,
+            Request::Create(r) => self.new_name(r.parent, &r.name, Tally::file(0))?,
+            Request::Mknod(r) => self.new_name(r.parent, &r.name, Tally::file(0))?,
+            Request::Symlink(r) => self.new_name(r.parent, &r.name, Tally::file(0))?,
+            Request::Put(r) => {
+                self.new_name(r.parent, &r.name, Tally::file(r.offset.checked_add(r.data.len() as u64)?))?
+            }
+            Request::Link(r) => self.link(r, is_step)?,
+            Request::Rename(r) => self.rename(r)?,
+            Request::Unlink(r) => in_directory(r.parent),
+            Request::Write(r) => self.write(r)?,
+            Request::Truncate(r) => self.growth(r.gfid, r.offset),
+            Request::Ftruncate(r) => self.growth(self.file_of(r.gfid, r.fd)?, r.offset),
+            Request::Fallocate(r) if r.flags & PUNCH_HOLE != 0 => return None,
+            Request::Fallocate(r) => self.growth(self.file_of(r.gfid, r.fd)?, r.offset.checked_add(r.size)?),
+            Request::Zerofill(r) => self.growth(self.file_of(r.gfid, r.fd)?, r.offset.checked_add(r.size)?),
+            Request::CopyFileRange(r) => {
+                self.growth(self.file_of(r.gfid_out, r.fd_out)?, r.offset_out.checked_add(r.size.into())?)
+            }
+            _ => return None,
+        };
+        let asker = match (has(keys::FOLLOWS), has(keys::ANSWERED)) {
+            (true, _) => Asker::Follower,
+            (false, true) => Asker::Answered,
+            (false, false) => Asker::Client,
+        };
+        Some(Demand { asker, ..demand })
+    }
+
+    /// An fd stands for its file, whichever gfid the request names.
+    fn file_of(&self, gfid: Gfid, fd: mortar_types::Fd) -> Option<Gfid> {
+        Some(self.tree.files().file(gfid, fd).ok()?.inode.gfid)
+    }
+
+    /// What a name leads to; `None` if the request for it will fail.
+    fn entry_at(&self, parent: Gfid, name: &Bytes) -> Option<Entry> {
+        let (name, parent) = (resolve::entry_name(parent, name.clone()).ok()?, self.tree.parent(parent).ok()?);
+        Some(parent.at(&name).stat().map_or(Entry::Nothing, |stat| entry(parent.at(&name), &stat)))
+    }
+
+    fn new_name(&self, parent: Gfid, name: &Bytes, gain: Tally) -> Option<Demand> {
+        // A link file gives way.
+        let is_free = matches!(self.entry_at(parent, name)?, Entry::Nothing | Entry::File(Tally::NOTHING));
+        Some(Demand { places: vec![parent], gain: if is_free { gain } else { Tally::NOTHING }, ..Demand::default() })
+    }
+
+    fn link(&self, request: &Link, is_move: bool) -> Option<Demand> {
+        let gain = self.file(&self.tree.inodes.get(request.gfid)).worth;
+        let new = self.new_name(request.new_parent, &request.new_name, gain)?;
+        Some(Demand { origins: self.places(request.gfid), is_move, ..new })
+    }
+
+    fn rename(&self, request: &Rename) -> Option<Demand> {
+        let (places, origins) = (vec![request.new_parent], vec![request.old_parent]);
+        let moved =
+            if places == origins { Entry::Nothing } else { self.entry_at(request.old_parent, &request.old_name)? };
+        let gain = match moved {
+            Entry::Nothing if places != origins => return None,
+            Entry::Nothing => Tally::NOTHING,
+            Entry::File(worth) => worth,
+            Entry::Directory { gfid, .. } => self.accounts.lock().ledger.total(gfid).unwrap_or(Tally::DIRECTORY),
+        };
+        let is_of_directory = matches!(moved, Entry::Directory { .. });
+        Some(Demand { places, gain, origins, is_move: true, is_of_directory, ..Demand::default() })
+    }
+
+    fn write(&self, request: &Write) -> Option<Demand> {
+        let open = self.tree.files().file(request.gfid, request.fd).ok()?;
+        let flags = if request.fd.is_anonymous() { request.flags } else { open.flags };
+        let size = || Some(Loc::Fd(open.fd()).stat().ok()?.st_size.unsigned_abs());
+        let offset = if flags & O_APPEND != 0 { size()? } else { request.offset };
+        let end = if request.data.is_empty() { 0 } else { offset.checked_add(request.data.len() as u64)? };
+        Some(self.growth(open.inode.gfid, end))
+    }
+
+    /// For a file that gets at least this length.
+    fn growth(&self, gfid: Gfid, length: u64) -> Demand {
+        let inode = self.tree.inodes.get(gfid);
+        let file = self.file(&inode);
+        // A link file takes the writes to a file that is moving here.
+        let gain = if file.worth == Tally::NOTHING { Tally::NOTHING } else { Tally::file(length) - file.worth };
+        Demand { places: file.names.iter().map(|(parent, _)| *parent).collect(), gain, ..Demand::default() }
+    }
+
+    /// The directories in which a file has names.
+    fn places(&self, gfid: Gfid) -> Vec<Gfid> {
+        self.growth(gfid, 0).places
+    }
+}

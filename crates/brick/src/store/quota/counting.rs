@@ -1,0 +1,226 @@
+//! Records changes in the ledger. A guard is made before a change, and records what the disk has when it is dropped.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use mortar_logic::quota::{Entry, NameKey, Ticket};
+use mortar_sys::Loc;
+use mortar_types::{Context, EntryName, Gfid};
+use parking_lot::{MappedMutexGuard, MutexGuard};
+use rustix::fs::Stat;
+
+use super::{Meter, Quota};
+use crate::tree::counted_file::{CountedFile, Place, worth};
+use crate::tree::inode::Inode;
+use crate::tree::resolve::{Parent, gfid_of, is_dir};
+
+/// A change under way.
+struct Recording {
+    meter: Arc<Meter>,
+    ticket: Ticket,
+    by_client: bool,
+}
+
+/// A change of one name, or a rename. The caller holds the entry locks until this is dropped.
+#[must_use]
+pub(crate) struct NamesCounted<'a> {
+    name: Named<'a>,
+    /// The old name, in a rename.
+    origin: Option<Named<'a>>,
+    /// The inode that `name` is to lead to.
+    coming: Option<Arc<Inode>>,
+    recording: Recording,
+}
+
+/// A change that may give a file another size, or make it a link file or a plain one.
+#[must_use]
+pub(crate) struct SizeCounted {
+    inode: Arc<Inode>,
+    recording: Recording,
+}
+
+struct Named<'a> {
+    loc: Loc<'a>,
+    place: Place,
+    before: Option<Found>,
+}
+
+/// What a name leads to.
+struct Found {
+    number: u64,
+    /// As the disk has it. For a file with an `inode`, that inode's figure counts.
+    entry: Entry,
+    /// For a file with a gfid.
+    inode: Option<Arc<Inode>>,
+}
+
+impl Quota {
+    fn recording(&self, ctx: &Context) -> Option<Recording> {
+        let meter = self.meter.load_full().filter(|meter| meter.is_recording.load(Ordering::Acquire))?;
+        let ticket = meter.accounts.lock().ledger.begin();
+        Some(Recording { meter, ticket, by_client: !ctx.is_internal() })
+    }
+
+    /// The step before a name is removed, or is made for `coming`, or is moved here from `origin`.
+    pub(crate) fn names<'a>(
+        &self,
+        ctx: &Context,
+        name: (&'a Parent, &'a EntryName),
+        origin: Option<(&'a Parent, &'a EntryName)>,
+        coming: Option<&Arc<Inode>>,
+    ) -> Option<NamesCounted<'a>> {
+        let recording = self.recording(ctx)?;
+        let (name, origin) = (recording.meter.named(name), origin.map(|origin| recording.meter.named(origin)));
+        let moved = origin.as_ref().and_then(|origin| origin.before.as_ref()?.inode.as_ref());
+        let coming = coming.or(moved).cloned();
+        coming.iter().for_each(|inode| recording.meter.file(inode).coming += 1);
+        Some(NamesCounted { name, origin, coming, recording })
+    }
+
+    /// The step before a change of a file's size, mode or xattrs.
+    pub(crate) fn size(&self, ctx: &Context, gfid: Gfid) -> Option<SizeCounted> {
+        let (recording, inode) = (self.recording(ctx)?, self.tree.inodes.get(gfid));
+        drop(recording.meter.file(&inode));
+        Some(SizeCounted { inode, recording })
+    }
+}
+
+impl Meter {
+    /// The state of a file, which is read from the disk if the inode has none.
+    pub(super) fn file<'a>(&self, inode: &'a Inode) -> MappedMutexGuard<'a, CountedFile> {
+        self.file_or(inode, || match self.tree.find_with_stat(inode.gfid) {
+            Ok((node, Some(stat))) => CountedFile::read(&self.tree, self.period, (node.loc(), &stat), None),
+            _ => CountedFile::absent(self.period),
+        })
+    }
+
+    fn file_or<'a>(&self, inode: &'a Inode, read: impl FnOnce() -> CountedFile) -> MappedMutexGuard<'a, CountedFile> {
+        MutexGuard::map(inode.counted(), |counted| {
+            // A file that was missing may have got its handle back from a lookup.
+            counted.take_if(|counted| counted.period != self.period || counted.number.is_none() && counted.coming == 0);
+            &mut **counted.get_or_insert_with(|| Box::new(read()))
+        })
+    }
+
+    fn named<'a>(&self, (parent, name): (&'a Parent, &'a EntryName)) -> Named<'a> {
+        let (loc, place) = (parent.at(name), (parent.gfid(), NameKey::of(name.as_bytes())));
+        let before = loc.stat().ok().map(|stat| {
+            let known = || self.tree.known.get(&stat).map(|known| known.gfid).or_else(|| gfid_of(loc).ok().flatten());
+            let inode = (!is_dir(&stat)).then(known).flatten().map(|gfid| self.tree.inodes.get(gfid));
+            if let Some(inode) = &inode {
+                // Until the state is locked, a write may change the size.
+                let now = || loc.stat().unwrap_or(stat);
+                drop(self.file_or(inode, || CountedFile::read(&self.tree, self.period, (loc, &now()), Some(place))));
+            }
+            Found { number: stat.st_ino, entry: entry(loc, &stat), inode }
+        });
+        Named { loc, place, before }
+    }
+}
+
+/// What the inode at `loc` counts. A directory without a gfid counts once a lookup has given it one.
+pub(super) fn entry(loc: Loc<'_>, stat: &Stat) -> Entry {
+    if !is_dir(stat) {
+        return Entry::File(worth(loc, stat));
+    }
+    gfid_of(loc).ok().flatten().map_or(Entry::Nothing, |gfid| Entry::Directory { gfid, number: stat.st_ino })
+}
+
+impl Recording {
+    fn record(&self, place: Place, was: Entry, now: Entry, is_new: bool) {
+        self.meter.with(|accounts| accounts.record(place, [was, now], is_new, self.by_client));
+    }
+
+    fn remove(&self, place: Place, found: &Found) {
+        let file = found.inode.as_ref().map(|inode| self.meter.file(inode));
+        let Some(mut file) = file.filter(|file| file.number == Some(found.number)) else {
+            return self.record(place, found.entry, Entry::Nothing, false);
+        };
+        match file.names.iter().position(|name| *name == place) {
+            Some(at) => _ = file.names.swap_remove(at),
+            None => file.unknown_names = file.unknown_names.saturating_sub(1),
+        }
+        self.record(place, Entry::File(file.worth), Entry::Nothing, false);
+    }
+
+    fn add_file(&self, named: &Named<'_>, inode: &Inode) {
+        let mut file = self.meter.file(inode);
+        let Ok(stat) = named.loc.stat() else { return };
+        if file.number != Some(stat.st_ino) {
+            *file = CountedFile {
+                number: Some(stat.st_ino),
+                coming: file.coming,
+                ..CountedFile::absent(self.meter.period)
+            };
+        }
+        self.resize(&mut file, named.loc, &stat);
+        file.names.push(named.place);
+        self.record(named.place, Entry::Nothing, Entry::File(file.worth), false);
+    }
+
+    /// `stat` must have been read while `file` was locked.
+    fn resize(&self, file: &mut CountedFile, loc: Loc<'_>, stat: &Stat) {
+        let now = worth(loc, stat);
+        let was = std::mem::replace(&mut file.worth, now);
+        if was == now {
+            return;
+        }
+        for place in &file.names {
+            self.record(*place, Entry::File(was), Entry::File(now), false);
+        }
+        if file.unknown_names > 0 {
+            cov_mark::hit!(file_with_unnoted_names_is_counted_again);
+            self.meter.unnoted.lock().insert(stat.st_ino);
+            self.meter.with(|accounts| accounts.ledger.doubt());
+        }
+    }
+}
+
+impl Drop for Recording {
+    fn drop(&mut self) {
+        self.meter.with(|accounts| accounts.ledger.end(self.ticket));
+    }
+}
+
+impl Drop for NamesCounted<'_> {
+    fn drop(&mut self) {
+        self.record();
+        if let Some(inode) = &self.coming {
+            let mut file = self.recording.meter.file(inode);
+            file.coming = file.coming.saturating_sub(1);
+        }
+    }
+}
+
+impl NamesCounted<'_> {
+    fn record(&self) {
+        let Self { name, origin, coming, recording } = self;
+        let after = name.loc.stat().ok();
+        if after.map(|stat| stat.st_ino) == name.before.as_ref().map(|found| found.number) {
+            return;
+        }
+        name.before.iter().for_each(|found| recording.remove(name.place, found));
+        let Some(stat) = after else { return };
+        match coming.as_ref().filter(|_| !is_dir(&stat)) {
+            Some(inode) => recording.add_file(name, inode),
+            None => recording.record(name.place, Entry::Nothing, entry(name.loc, &stat), origin.is_none()),
+        }
+        // The old name goes last, so that a round in between finds too much, and not too little.
+        match origin {
+            Some(origin) if is_dir(&stat) => recording.record(origin.place, Entry::Nothing, Entry::Nothing, false),
+            Some(origin) => origin.before.iter().for_each(|found| recording.remove(origin.place, found)),
+            None => {}
+        }
+    }
+}
+
+impl Drop for SizeCounted {
+    fn drop(&mut self) {
+        let mut file = self.recording.meter.file(&self.inode);
+        if let Ok((node, Some(stat))) = self.recording.meter.tree.find_with_stat(self.inode.gfid)
+            && file.number == Some(stat.st_ino)
+        {
+            self.recording.resize(&mut file, node.loc(), &stat);
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! A file's size and names, as quota has counted them.
+//!
+//! A write and a rename of one file may end in any order. Each is recorded from this state and not from what it saw on
+//! the disk, so the sums come out the same. It is read from the disk before the first change, when none is under way.
+
+use std::os::fd::AsFd;
+
+use mortar_logic::distribute::linkto;
+use mortar_logic::quota::{NameKey, Tally};
+use mortar_sys::{Loc, at, xattr};
+use mortar_types::Gfid;
+use mortar_types::keys::XATTR_DHT_LINKTO;
+use rustix::fs::Stat;
+
+use crate::tree::Tree;
+use crate::tree::gfid2path;
+use crate::tree::resolve::{S_IFREG, is_regular, link_count};
+
+/// A name: its directory, and its hash.
+pub(crate) type Place = (Gfid, NameKey);
+
+#[derive(Debug)]
+pub(crate) struct CountedFile {
+    /// The period of quota in which it was read.
+    pub(crate) period: u64,
+    /// The inode's number on the brick's file system; `None` before the file is made.
+    pub(crate) number: Option<u64>,
+    /// What each name counts.
+    pub(crate) worth: Tally,
+    pub(crate) names: Vec<Place>,
+    /// How many further names it has. Notes give way on a full inode, and old bricks have none.
+    pub(crate) unknown_names: u64,
+    /// How many changes under way may give it a name.
+    pub(crate) coming: u32,
+}
+
+impl CountedFile {
+    pub(crate) const fn absent(period: u64) -> Self {
+        Self { period, number: None, worth: Tally::NOTHING, names: Vec::new(), unknown_names: 0, coming: 0 }
+    }
+
+    /// Reads the file at `loc`. `found_at`: one of its names, if the caller knows one.
+    pub(crate) fn read(tree: &Tree, period: u64, (loc, stat): (Loc<'_>, &Stat), found_at: Option<Place>) -> Self {
+        // One link is the handle.
+        let count = link_count(stat).saturating_sub(1);
+        let mut names: Vec<Place> = found_at.into_iter().collect();
+        if (names.len() as u64) < count {
+            let noted = gfid2path::list(loc).unwrap_or_default().into_iter().filter(|(parent, name)| {
+                let found = tree.open_dir(*parent).and_then(|dir| at::stat(dir.as_fd(), name.as_bytes()));
+                found.is_ok_and(|found| found.st_ino == stat.st_ino)
+            });
+            let noted = noted.map(|(parent, name)| (parent, NameKey::of(name.as_bytes())));
+            names.extend(noted.filter(|place| Some(*place) != found_at));
+        }
+        let unknown_names = count.saturating_sub(names.len() as u64);
+        Self { period, number: Some(stat.st_ino), worth: worth(loc, stat), names, unknown_names, coming: 0 }
+    }
+}
+
+/// What one name of an inode other than a directory counts. A link file stands for a file that counts elsewhere.
+pub(crate) fn worth(loc: Loc<'_>, stat: &Stat) -> Tally {
+    let has_target = || xattr::get(loc, XATTR_DHT_LINKTO.as_bytes()).is_ok_and(|target| target.is_some());
+    if stat.st_mode == S_IFREG | linkto::MODE && has_target() {
+        return Tally::NOTHING;
+    }
+    Tally::file(if is_regular(stat) { stat.st_size.unsigned_abs() } else { 0 })
+}

@@ -1,0 +1,225 @@
+//! Limits on folders, through real mounts. `find` is the judge of what the bricks have counted.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use mortar_testkit::lab::{Host, Lab, Options};
+use mortar_testkit::{needs, wait};
+
+use crate::cluster::{self, System, must};
+
+const MIB: u64 = 1 << 20;
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Fills a folder with files of a given size until write(2) says EDQUOT. Any other error, also of a close, is a failure.
+const FILL: &str = r#"
+import errno, os, sys
+folder, name, size = sys.argv[1], sys.argv[2], int(sys.argv[3])
+for number in range(10**6):
+    fd = os.open(f"{folder}/{name}{number}", os.O_CREAT | os.O_EXCL | os.O_WRONLY)
+    try:
+        for _ in range(max(1, size >> 16)):
+            os.write(fd, b"x" * min(size, 1 << 16))
+    except OSError as error:
+        assert error.errno == errno.EDQUOT, error
+        os.fsync(fd)
+        break
+    finally:
+        os.close(fd)
+os.fsync(os.open(folder, os.O_RDONLY))
+"#;
+
+fn quota(lab: &Lab, words: &str) -> Result<String> {
+    lab.host("gfs1").ok(&format!("gluster --mode=script volume quota imap0 {words}"))
+}
+
+fn says(host: &Host, line: &str, words: &str) -> Result<()> {
+    let text = host.ok(&format!("{line} 2>&1"))?;
+    ensure!(text.contains(words), "{line} does not say {words:?}:\n{text}");
+    Ok(())
+}
+
+/// A started volume of these bricks with quota, mounted at `/mnt/v` on `kolab`.
+fn volume(servers: usize, words: &str) -> Result<Lab> {
+    let lab =
+        cluster::lab_of(Options { disk_bytes: 2 << 30, ..Options::howto(servers, Some(cluster::binary())) }, |_| {
+            System::Mortar
+        })?;
+    let gfs1 = lab.host("gfs1");
+    (2..=servers).try_for_each(|number| gfs1.ok(&format!("gluster peer probe gfs{number}")).map(drop))?;
+    gfs1.ok(&format!("gluster --mode=script volume create imap0 {words} force && gluster volume start imap0"))?;
+    cluster::mount_at(&lab, "kolab", "/mnt/v")?;
+    quota(&lab, "enable")?;
+    Ok(lab)
+}
+
+/// Runs two writers for each of `mounts` on `kolab`.
+fn fill(lab: &Lab, mounts: &[&str], folder: &str, name: &str) -> Result<()> {
+    let script = lab.dir().join("fill.py");
+    std::fs::write(&script, FILL)?;
+    let writers = mounts.iter().flat_map(|mount| [(mount, 300_000), (mount, 4 * MIB)]).enumerate();
+    let start = |(at, (mount, size))| {
+        format!("python3 {} {mount}/{folder} {name}{at}- {size} & all+=\" $!\";", script.display())
+    };
+    let line = format!("{} for one in $all; do wait $one || exit 1; done", writers.map(start).collect::<String>());
+    lab.host("kolab").ok_within(PATIENCE * 2, &line).map(drop)
+}
+
+/// The bytes in a folder, if `find` and the bricks agree on them and on the numbers of files and directories.
+fn agreed(lab: &Lab, folder: &str) -> Result<u64> {
+    let found = lab.host("kolab").ok(&format!("find /mnt/v/{folder} -printf '%y %s\\n'"))?;
+    let mut sums = [0; 3];
+    for (kind, size) in found.lines().filter_map(|line| line.split_once(' ')) {
+        sums[0] += if kind == "f" { size.parse::<u64>()?.next_multiple_of(512) } else { 0 };
+        sums[1 + usize::from(kind == "d")] += 1;
+    }
+    let told: serde_json::Value =
+        serde_json::from_str(&lab.host("gfs1").ok(&format!("mortar du imap0 /{folder} --json"))?)?;
+    let counted = ["bytes", "files", "directories"].map(|key| told["folder"]["used"][key].as_u64());
+    ensure!(counted == sums.map(Some), "find has {sums:?}, and the bricks {told}");
+    Ok(sums[0])
+}
+
+fn is_full(lab: &Lab, folder: &str, limit: u64) -> Result<()> {
+    let bytes = agreed(lab, folder)?;
+    ensure!((limit * 99 / 100..=limit + MIB).contains(&bytes), "{folder} has {bytes} bytes in a limit of {limit}");
+    Ok(())
+}
+
+fn eventually(mut check: impl FnMut() -> Result<()>) -> Result<()> {
+    wait::until(PATIENCE, || check().is_ok());
+    check()
+}
+
+#[test]
+fn the_commands_answer_as_glusterfs_does() {
+    if needs::met("the_commands_answer_as_glusterfs_does", &needs::LAB) {
+        must(commands());
+    }
+}
+
+fn commands() -> Result<()> {
+    let lab = volume(1, "gfs1:/srv/gfs/a")?;
+    let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
+    let refuses = |words: &str, why| says(gfs1, &format!("! gluster --mode=script volume quota imap0 {words}"), why);
+    kolab.ok("mkdir /mnt/v/q")?;
+    ensure!(quota(&lab, "list")? == "quota: No quota configured on volume imap0\n");
+    refuses("enable", "quota command failed : Quota is already enabled")?;
+    refuses("limit-usage /nosuch 10MB", "path /nosuch. Reason : No such file or directory\nplease enter the path")?;
+    refuses("limit-usage /q 10X", "such as 500MB")?;
+    says(gfs1, "! gluster volume set imap0 features.shard on", "Quota does not work on a volume with features.shard")?;
+    ensure!(quota(&lab, "limit-usage /q 20MB 70")? == "volume quota : success\n");
+    quota(&lab, "limit-objects /q 100")?;
+    let row = "-\n/q                                        20.0MB     70%(14.0MB)   0Bytes  20.0MB              No                   No\n";
+    says(gfs1, "gluster volume quota imap0 list /q", row)?;
+    let row = "-\n/q                                             100       80%(80)          0         1          99              No                   No\n";
+    says(gfs1, "gluster volume quota imap0 list-objects", row)?;
+    says(gfs1, "gluster --xml volume quota imap0 list", "<soft_limit_value>14680064</soft_limit_value>")?;
+
+    kolab.ok("cd /mnt/v && truncate -s 15M q/file && mv q moved")?;
+    says(kolab, "df -m --output=size,used,itotal,iused /mnt/v/moved | tail -n 1 | xargs", "20 15 100 2")?;
+    says(gfs1, "mortar du imap0", "/moved")?;
+    eventually(|| says(gfs1, "! mortar status", "holds 15.0 MiB of 20.0 MiB"))?;
+    says(gfs1, "gluster volume quota imap0 limit-usage /moved 10MB", "holds 15.0 MiB already")?;
+    says(kolab, "! (echo more >> /mnt/v/moved/file)", "Disk quota exceeded")?;
+    quota(&lab, "remove /moved")?;
+    kolab.ok("echo more >> /mnt/v/moved/file")?;
+    quota(&lab, "disable")?;
+    refuses("list", "Quota is disabled, please enable quota")
+}
+
+#[test]
+fn a_limit_holds_while_the_volume_doubles_and_while_servers_are_away() {
+    if needs::met("a_limit_holds_while_the_volume_doubles_and_while_servers_are_away", &needs::LAB) {
+        must(growth_and_outages());
+    }
+}
+
+fn growth_and_outages() -> Result<()> {
+    let lab = volume(4, "replica 2 gfs1:/srv/gfs/a gfs2:/srv/gfs/a")?;
+    let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
+    kolab.ok("mkdir -p /mnt/v/large /mnt/v/small/a /mnt/v/few")?;
+    for words in ["limit-usage /large 150MB", "limit-usage /small 10MB", "limit-objects /few 30"] {
+        quota(&lab, words)?;
+    }
+    // The mount is alone, so it answers early until the limit is near.
+    fill(&lab, &["/mnt/v"], "large", "one")?;
+    is_full(&lab, "large", 150 * MIB).context("one set")?;
+
+    gfs1.ok("gluster --mode=script volume add-brick imap0 gfs3:/srv/gfs/a gfs4:/srv/gfs/a force")?;
+    gfs1.ok("gluster volume rebalance imap0 start")?;
+    eventually(|| says(gfs1, "! gluster volume rebalance imap0 status | grep 'in progress' && echo done", "done"))?;
+    fill(&lab, &["/mnt/v"], "large", "two")?;
+    is_full(&lab, "large", 150 * MIB).context("after the rebalance")?;
+    kolab.ok("cd /mnt/v/large && for name in *; do mv $name moved-$name || exit 1; done && rm *")?;
+    fill(&lab, &["/mnt/v"], "large", "three")?;
+    is_full(&lab, "large", 150 * MIB).context("two sets")?;
+    says(kolab, "df -m --output=size,avail /mnt/v/large/three0-0 | tail -n 1 | xargs", "150 0")?;
+    says(kolab, "cd /mnt/v/few && mkdir {1..9} && ! touch f{1..40}", "Disk quota exceeded")?;
+    says(kolab, "ls /mnt/v/few | wc -l", "29")?;
+
+    cluster::mount_at(&lab, "kolab", "/mnt/w")?;
+    for host in ["gfs3", "gfs4"] {
+        lab.host(host).cut_power()?;
+    }
+    eventually(|| says(gfs1, "gluster volume quota imap0 list", "its files are not counted"))?;
+    // Only names of the first set can be made.
+    let append = "(head -c 20M /dev/zero >> $name) 2>&1";
+    says(kolab, &format!("cd /mnt/v/small && for name in {{a..p}}.; do {append}; done; true"), "Disk quota exceeded")?;
+    for host in ["gfs3", "gfs4"] {
+        lab.host(host).restore_power()?;
+        cluster::start_daemon(lab.host(host))?;
+    }
+    eventually(|| {
+        cluster::healed(&lab, PATIENCE)?;
+        let bytes = agreed(&lab, "small")?;
+        ensure!((4 * MIB..=6 * MIB).contains(&bytes), "one set of two has taken {bytes} bytes");
+        Ok(())
+    })?;
+    fill(&lab, &["/mnt/v", "/mnt/w"], "small/a", "four")?;
+    is_full(&lab, "small", 10 * MIB).context("two mounts")?;
+    cluster::healed(&lab, PATIENCE)
+}
+
+#[test]
+fn an_arbiter_follows_the_copies_with_contents() {
+    if needs::met("an_arbiter_follows_the_copies_with_contents", &needs::LAB) {
+        must(arbiter());
+    }
+}
+
+fn arbiter() -> Result<()> {
+    let lab = volume(1, "replica 3 arbiter 1 gfs1:/srv/gfs/a gfs1:/srv/gfs/b gfs1:/srv/gfs/c")?;
+    let kolab = lab.host("kolab");
+    kolab.ok("cd /mnt/v && mkdir q && echo data > small && truncate -s 20M large")?;
+    quota(&lab, "limit-usage /q 10MB")?;
+    kolab.ok("cd /mnt/v && ln small q/linked && mv small q/moved")?;
+    says(kolab, "cd /mnt/v && ! ln large q/large", "Disk quota exceeded")?;
+    says(kolab, "cd /mnt/v && ! mv large q/large", "Disk quota exceeded")?;
+    says(lab.host("gfs1"), "ls /srv/gfs/c/q | xargs", "linked moved")?;
+    fill(&lab, &["/mnt/v"], "q", "f")?;
+    cluster::healed(&lab, PATIENCE)?;
+    is_full(&lab, "q", 10 * MIB)
+}
+
+#[test]
+fn a_limit_holds_for_the_client_of_glusterfs() {
+    if needs::met("a_limit_holds_for_the_client_of_glusterfs", &cluster::with_glusterfs(&needs::LAB)) {
+        must(their_client());
+    }
+}
+
+fn their_client() -> Result<()> {
+    let lab = cluster::imap0_of(cluster::Systems::THEIR_CLIENT)?;
+    let kolab = lab.host("kolab");
+    cluster::mount_at(&lab, "kolab", "/mnt/v")?;
+    kolab.ok("mkdir /mnt/v/q")?;
+    quota(&lab, "enable")?;
+    quota(&lab, "limit-usage /q 10MB")?;
+    let writers =
+        "for name in a b c d; do dd if=/dev/zero of=/mnt/v/q/$name bs=128k count=200 conv=fsync 2>&1 & done; wait";
+    says(kolab, writers, "Disk quota exceeded")?;
+    cluster::healed(&lab, PATIENCE)?;
+    eventually(|| is_full(&lab, "q", 10 * MIB))?;
+    says(kolab, "df -m --output=size,avail /mnt/v/q | tail -n 1 | xargs", "10 0")
+}
