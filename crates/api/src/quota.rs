@@ -1,4 +1,4 @@
-//! Limits on folders and the sizes of folders: the admin's operations, and what daemons ask bricks for them.
+//! Limits on folders, users and groups, and the sizes of folders: the admin's operations, and what daemons ask bricks for them.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -15,11 +15,52 @@ pub enum Unit {
     Objects,
 }
 
-/// A folder has at most one limit of each unit.
+/// What a limit is on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Subject {
+    /// By its gfid, so that a limit follows a rename.
+    Folder(Uuid),
+    /// The files with this uid. Only their bytes are counted.
+    User(u32),
+    Group(u32),
+}
+
+/// `GFID`, `uid=1000` or `gid=100`.
+impl std::fmt::Display for Subject {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Folder(gfid) => gfid.fmt(f),
+            Self::User(uid) => write!(f, "uid={uid}"),
+            Self::Group(gid) => write!(f, "gid={gid}"),
+        }
+    }
+}
+
+/// A [`Subject`] as the admin names it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Target {
+    /// From the volume's root.
+    Path(String),
+    User(u32),
+    Group(u32),
+}
+
+impl std::fmt::Display for Target {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Path(path) => f.write_str(path),
+            Self::User(uid) => Subject::User(*uid).fmt(f),
+            Self::Group(gid) => Subject::Group(*gid).fmt(f),
+        }
+    }
+}
+
+/// A subject has at most one limit of each unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LimitId {
-    /// The folder's gfid, so that a limit follows a rename.
-    pub folder: Uuid,
+    pub subject: Subject,
     pub unit: Unit,
 }
 
@@ -68,15 +109,15 @@ pub enum QuotaAction {
     },
     /// Also removes all limits.
     Disable,
-    /// `path`: from the volume's root. `soft_percent` `None`: the volume's default.
+    /// `soft_percent` `None`: the volume's default.
     Limit {
-        path: String,
+        target: Target,
         unit: Unit,
         hard: u64,
         soft_percent: Option<u8>,
     },
     Remove {
-        path: String,
+        target: Target,
         unit: Unit,
     },
     /// `name`: `default-soft-limit`, `soft-timeout`, `hard-timeout` or `alert-time`.
@@ -93,6 +134,9 @@ pub struct ListLimits {
     pub unit: Unit,
     #[serde(default)]
     pub paths: Vec<String>,
+    /// The limits of users and groups, instead of those of folders.
+    #[serde(default)]
+    pub of_owners: bool,
 }
 operation!(ListLimits, "volume/quota/list" -> LimitList);
 
@@ -105,6 +149,7 @@ pub struct LimitList {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedLimit {
+    /// For a user or group: the text of its [`Subject`].
     pub path: String,
     pub hard: u64,
     pub soft_percent: u8,
@@ -153,8 +198,8 @@ pub enum QuotaQuestion {
     Flush,
     /// Which folder has this path.
     Find { path: String },
-    /// The figures of folders.
-    Look { folders: Vec<Uuid> },
+    /// The figures of folders, users or groups.
+    Look { subjects: Vec<Subject> },
     /// The largest folders in a folder.
     Largest { folder: Uuid, count: usize },
     /// The limits for which the brick wants a round. It answers when there is one, or after a second.

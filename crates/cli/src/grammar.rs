@@ -283,12 +283,14 @@ pub enum Volume {
                       rebalance and let it go on; watch shows its status until it has ended."
     )]
     Rebalance { name: String, words: Vec<String> },
-    /// Limit the bytes or the files in folders
+    /// Limit the bytes or the files of folders, users and groups
     #[command(
         override_usage = "volume quota <VOLNAME> {enable|disable|list [<path> ...]| list-objects [<path> ...] | remove <path>| remove-objects <path> | default-soft-limit <percent>}
 volume quota <VOLNAME> {limit-usage <path> <size> [<percent>]}
 volume quota <VOLNAME> {limit-objects <path> <number> [<percent>]}
-volume quota <VOLNAME> {alert-time|soft-timeout|hard-timeout} {<time>}"
+volume quota <VOLNAME> {alert-time|soft-timeout|hard-timeout} {<time>}",
+        after_help = "For the files of a user or group, by number: limit-user <uid> <size> [<percent>], limit-group, remove-user <uid>, \
+                      remove-group and list-owners."
     )]
     Quota {
         name: String,

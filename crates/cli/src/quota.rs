@@ -1,6 +1,6 @@
 //! The words of `volume quota`.
 
-use mortar_api::quota::{ChangeQuota, ListLimits, QuotaAction, Unit};
+use mortar_api::quota::{ChangeQuota, ListLimits, QuotaAction, Target, Unit};
 use mortar_logic::values::byte_size;
 
 use crate::Command;
@@ -14,15 +14,22 @@ pub(crate) fn quota(volume: String, words: &[String]) -> Result<Command, String>
         ("disable", []) => QuotaAction::Disable,
         ("list" | "list-objects", paths) => {
             let paths = paths.iter().map(|path| absolute(path)).collect::<Result<_, _>>()?;
-            return Ok(Command::ListLimits(ListLimits { volume, unit, paths }));
+            return Ok(Command::ListLimits(ListLimits { volume, unit, paths, of_owners: false }));
         }
-        ("limit-usage" | "limit-objects", [path, hard, soft @ ..]) if soft.len() < 2 => QuotaAction::Limit {
-            path: absolute(path)?,
-            unit,
-            hard: amount(hard, unit)?,
-            soft_percent: soft.first().map(|soft| percent(soft)).transpose()?,
-        },
-        ("remove" | "remove-objects", [path]) => QuotaAction::Remove { path: absolute(path)?, unit },
+        ("list-owners", []) => {
+            return Ok(Command::ListLimits(ListLimits { volume, unit, paths: Vec::new(), of_owners: true }));
+        }
+        ("limit-usage" | "limit-objects" | "limit-user" | "limit-group", [word, hard, soft @ ..]) if soft.len() < 2 => {
+            QuotaAction::Limit {
+                target: target(verb, word)?,
+                unit,
+                hard: amount(hard, unit)?,
+                soft_percent: soft.first().map(|soft| percent(soft)).transpose()?,
+            }
+        }
+        ("remove" | "remove-objects" | "remove-user" | "remove-group", [word]) => {
+            QuotaAction::Remove { target: target(verb, word)?, unit }
+        }
         ("default-soft-limit", [value]) => {
             percent(value)?;
             QuotaAction::Set { name: verb.to_owned(), value: (*value).to_owned() }
@@ -38,6 +45,18 @@ pub(crate) fn quota(volume: String, words: &[String]) -> Result<Command, String>
 pub(crate) fn inode_quota(volume: String, verb: &str) -> Result<Command, String> {
     let action = QuotaAction::Enable { unit: Unit::Objects };
     if verb == "enable" { Ok(Command::ChangeQuota(ChangeQuota { volume, action })) } else { Err(String::new()) }
+}
+
+/// Users and groups go by number, because the servers need not know the names that clients use.
+fn target(verb: &str, word: &str) -> Result<Target, String> {
+    let number = |command| {
+        word.parse().map_err(|_| format!("Please enter a number instead of {word}: `{command}` on a client shows it."))
+    };
+    match verb.rsplit_once('-') {
+        Some((_, "user")) => number("id -u NAME").map(Target::User),
+        Some((_, "group")) => number("getent group NAME").map(Target::Group),
+        _ => absolute(word).map(Target::Path),
+    }
 }
 
 fn absolute(path: &str) -> Result<String, String> {
@@ -71,8 +90,9 @@ mod tests {
 
     #[test]
     fn limits_are_read_with_their_units() {
-        let limit =
-            |unit, hard, soft_percent| Ok(QuotaAction::Limit { path: "/a".to_owned(), unit, hard, soft_percent });
+        let limit = |unit, hard, soft_percent| {
+            Ok(QuotaAction::Limit { target: Target::Path("/a".to_owned()), unit, hard, soft_percent })
+        };
         assert_eq!(action("limit-usage /a 1.5MB 70%"), limit(Unit::Bytes, 3 << 19, Some(70)));
         assert_eq!(action("limit-objects /a 100"), limit(Unit::Objects, 100, None));
     }
@@ -84,6 +104,7 @@ mod tests {
         }
         assert!(action("limit-objects /a 1KB").unwrap_err().contains("a number of files"));
         assert!(action("limit-usage /a 1MB 101").unwrap_err().contains("0% to 100%"));
+        assert!(action("limit-user anna 1MB").unwrap_err().contains("id -u NAME"));
         assert_eq!(action("limit-usage a 1MB").unwrap_err(), "Please enter absolute path");
     }
 }

@@ -115,7 +115,7 @@ impl<'a> Changes<'a> {
         if change_list::lists_attributes(ctx, request) && self.tree.settings.get().lists_changes {
             self.syncing.change_list.note(gfid);
         }
-        // Its mode and an xattr make a file a link file, which counts nothing.
+        // A file counts for its owner, and not at all if its mode and an xattr make it a link file.
         let counted = (request.effect() != Effect::Marks).then(|| self.quota.size(ctx, gfid)).flatten();
         (self.tree.inodes.get(gfid).changing(), counted)
     }

@@ -6,7 +6,7 @@
 use std::os::fd::AsFd;
 
 use mortar_logic::distribute::linkto;
-use mortar_logic::quota::{NameKey, Tally};
+use mortar_logic::quota::{Entry, NameKey, Owner, Tally};
 use mortar_sys::{Loc, at, xattr};
 use mortar_types::Gfid;
 use mortar_types::keys::XATTR_DHT_LINKTO;
@@ -27,6 +27,7 @@ pub(crate) struct CountedFile {
     pub(crate) number: Option<u64>,
     /// What each name counts.
     pub(crate) worth: Tally,
+    pub(crate) owner: Owner,
     pub(crate) names: Vec<Place>,
     /// How many further names it has. Notes give way on a full inode, and old bricks have none.
     pub(crate) unknown_names: u64,
@@ -36,7 +37,19 @@ pub(crate) struct CountedFile {
 
 impl CountedFile {
     pub(crate) const fn absent(period: u64) -> Self {
-        Self { period, number: None, worth: Tally::NOTHING, names: Vec::new(), unknown_names: 0, coming: 0 }
+        Self {
+            period,
+            number: None,
+            worth: Tally::NOTHING,
+            owner: Owner { uid: 0, gid: 0 },
+            names: Vec::new(),
+            unknown_names: 0,
+            coming: 0,
+        }
+    }
+
+    pub(crate) const fn entry(&self) -> Entry {
+        Entry::File(self.worth, self.owner)
     }
 
     /// Reads the file at `loc`. `found_at`: one of its names, if the caller knows one.
@@ -53,7 +66,15 @@ impl CountedFile {
             names.extend(noted.filter(|place| Some(*place) != found_at));
         }
         let unknown_names = count.saturating_sub(names.len() as u64);
-        Self { period, number: Some(stat.st_ino), worth: worth(loc, stat), names, unknown_names, coming: 0 }
+        Self {
+            period,
+            number: Some(stat.st_ino),
+            worth: worth(loc, stat),
+            owner: owner(stat),
+            names,
+            unknown_names,
+            coming: 0,
+        }
     }
 }
 
@@ -64,4 +85,8 @@ pub(crate) fn worth(loc: Loc<'_>, stat: &Stat) -> Tally {
         return Tally::NOTHING;
     }
     Tally::file(if is_regular(stat) { stat.st_size.unsigned_abs() } else { 0 })
+}
+
+pub(crate) const fn owner(stat: &Stat) -> Owner {
+    Owner { uid: stat.st_uid, gid: stat.st_gid }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mortar_api::quota::{FolderUse, LimitId, QuotaAnswer, QuotaQuestion, Unit};
 use mortar_brick::store::StoreOptions;
-use mortar_logic::quota::{Bounds, QuotaTerms, folder_id};
+use mortar_logic::quota::{self, Bounds, QuotaTerms};
 use mortar_testkit::wait;
 use mortar_types::fop::{Mknod, Rmdir, Setattr, Truncate, setattr_valid};
 use mortar_types::keys::{INTERNAL_FOP, XATTR_DHT_LINKTO};
@@ -26,7 +26,7 @@ fn brick() -> Option<Brick> {
 fn limit(brick: &Brick, limits: &[(Gfid, Unit, u64)]) {
     let limits = limits
         .iter()
-        .map(|&(gfid, unit, hard)| (LimitId { folder: folder_id(gfid), unit }, Bounds { hard, soft: hard }));
+        .map(|&(gfid, unit, hard)| (LimitId { subject: quota::folder(gfid), unit }, Bounds { hard, soft: hard }));
     let terms =
         QuotaTerms { sets: 1, is_arbiter: false, deems_statfs: true, limits: limits.collect::<BTreeMap<_, _>>() };
     brick.store.reconfigure(StoreOptions { quota: Some(terms), ..options(brick.root()) });
@@ -34,7 +34,8 @@ fn limit(brick: &Brick, limits: &[(Gfid, Unit, u64)]) {
 
 /// `None` while the brick counts.
 fn counted(brick: &Brick, folder: Gfid) -> Option<FolderUse> {
-    let answer = brick.runtime.block_on(brick.store.answer(QuotaQuestion::Look { folders: vec![folder_id(folder)] }));
+    let answer =
+        brick.runtime.block_on(brick.store.answer(QuotaQuestion::Look { subjects: vec![quota::folder(folder)] }));
     let Ok(QuotaAnswer::Seen { mut folders }) = answer else { panic!("{answer:?}") };
     folders.remove(0).filter(|seen| seen.is_counted).map(|seen| seen.used)
 }

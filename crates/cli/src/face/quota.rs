@@ -80,12 +80,16 @@ fn amount(amount: u64, unit: Unit) -> String {
 }
 
 pub(super) fn plain_list(request: &ListLimits, list: &LimitList) -> String {
-    let ListLimits { volume, unit, .. } = request;
+    let ListLimits { volume, unit, of_owners, .. } = request;
     if list.limits.is_empty() {
-        let words = if *unit == Unit::Bytes { "limit-usage PATH SIZE" } else { "limit-objects PATH NUMBER" };
+        let words = match unit {
+            _ if *of_owners => "limit-user UID SIZE",
+            Unit::Bytes => "limit-usage PATH SIZE",
+            Unit::Objects => "limit-objects PATH NUMBER",
+        };
         return format!("No limits. Set one: mortar volume quota {volume} {words}\n");
     }
-    let mut rows = vec![row(&["FOLDER", "USED", "SOFT", "HARD", "USE"])];
+    let mut rows = vec![row(&[if *of_owners { "OWNER" } else { "FOLDER" }, "USED", "SOFT", "HARD", "USE"])];
     rows.extend(list.limits.iter().map(|limit| {
         let [used, soft, hard] = [limit.used.of(*unit), limit.soft, limit.hard].map(|it| amount(it, *unit));
         let share = u128::from(limit.used.of(*unit)) * 100 / u128::from(limit.hard.max(1));
@@ -102,9 +106,9 @@ pub(super) fn plain_change(ChangeQuota { volume, action }: &ChangeQuota) -> Stri
             )
         }
         QuotaAction::Disable => format!("Volume {volume} has no limits any more.\n"),
-        QuotaAction::Limit { path, unit: Unit::Bytes, hard, .. } => format!("{path} may hold {}.\n", size(*hard)),
-        QuotaAction::Limit { path, hard, .. } => format!("{path} may hold {hard} files and directories.\n"),
-        QuotaAction::Remove { path, .. } => format!("The limit on {path} is removed.\n"),
+        QuotaAction::Limit { target, unit: Unit::Bytes, hard, .. } => format!("{target} may hold {}.\n", size(*hard)),
+        QuotaAction::Limit { target, hard, .. } => format!("{target} may hold {hard} files and directories.\n"),
+        QuotaAction::Remove { target, .. } => format!("The limit on {target} is removed.\n"),
         QuotaAction::Set { name, value } => format!("{name} is {value} now.\n"),
     }
 }

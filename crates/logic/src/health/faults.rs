@@ -79,8 +79,8 @@ faults! {
          of a volume takes one, and each directory two.\n\
          Ways out: delete files; add bricks; make the file system anew with more inodes (mkfs.ext4 -i 8192) and have the brick \
          filled again ('mortar volume reset-brick').";
-    FOLDER_FILLING = Warning "folder-filling", "A folder is beyond the soft limit of its quota.",
-        "Applications go on until the folder reaches its hard limit. From then on they get EDQUOT for whatever adds to it, and can \
+    FOLDER_FILLING = Warning "folder-filling", "A folder, user or group is beyond the soft limit of its quota.",
+        "Applications go on until it reaches its hard limit. From then on they get EDQUOT for whatever adds to it, and can \
          still delete and rename.\n\
          Ways out: delete files ('mortar du VOLUME PATH' lists the largest folders); raise the limit ('mortar volume quota VOLUME \
          limit-usage PATH SIZE').";

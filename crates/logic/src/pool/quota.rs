@@ -1,6 +1,6 @@
 //! A volume's limits in the pool's configuration, and the commands that change them.
 
-use mortar_api::quota::{LimitId, Unit};
+use mortar_api::quota::{LimitId, Subject, Unit};
 use serde::{Deserialize, Serialize};
 
 use super::refusal::Refusal;
@@ -26,7 +26,7 @@ const SOFT_PERCENT: u8 = 80;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limit {
     pub id: LimitId,
-    /// The folder's path when the limit was set.
+    /// The folder's path when the limit was set, or the text of another subject.
     pub path: String,
     pub hard: u64,
     /// `None`: the volume's default.
@@ -68,6 +68,8 @@ pub enum QuotaRefusal {
     Unfit(String),
     #[error("A volume has at most {LIMITS_MAX} limits. Remove some, or use a second volume.")]
     TooMany,
+    #[error("Users and groups have limits on bytes only.")]
+    ObjectsOfOwner,
     #[error("{0} is not a limit: it must be above 0, and its soft limit between 0% and 100%.")]
     BadLimit(String),
 }
@@ -119,6 +121,9 @@ pub(super) fn apply(volume: &mut Volume, change: QuotaChange) -> Result<(), Refu
 fn set_limit(volume: &mut Volume, limit: Limit, gone: &[LimitId]) -> Result<(), QuotaRefusal> {
     if !(1..=i64::MAX.unsigned_abs()).contains(&limit.hard) || limit.soft_percent > Some(100) {
         return Err(QuotaRefusal::BadLimit(limit.hard.to_string()));
+    }
+    if limit.id.unit == Unit::Objects && !matches!(limit.id.subject, Subject::Folder(_)) {
+        return Err(QuotaRefusal::ObjectsOfOwner);
     }
     let count = volume.limits.len();
     match volume.limits.iter_mut().find(|known| known.id == limit.id) {

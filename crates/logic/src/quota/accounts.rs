@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use mortar_api::quota::{ASKED_MAX, Collected, FolderUse, LimitId, Share, Unit};
+use mortar_api::quota::{ASKED_MAX, Collected, FolderUse, LimitId, Share, Subject, Unit};
 use mortar_types::Gfid;
 
 use super::account::{Account, Fit, Heard};
-use super::ledger::{Entry, Ledger, NameKey, Tally, amount};
+use super::ledger::{Entry, Ledger, NameKey, Owner, Tally, amount};
 use super::notice::{LimitedSpace, Notice};
 use super::terms::{QuotaTerms, parse_line, print_line};
-use super::{folder_gfid, folder_id};
+use super::{folder, folder_gfid};
 
 const UNITS: [Unit; 2] = [Unit::Bytes, Unit::Objects];
 
@@ -42,6 +42,10 @@ pub struct Demand {
     /// The inode is about to leave `origins`, so the limits above them gain nothing.
     pub is_move: bool,
     pub is_of_directory: bool,
+    /// Of a file. It gains as much as all `places` together.
+    pub owner: Option<Owner>,
+    /// The file is only handed over to `owner`, by this one.
+    pub former_owner: Option<Owner>,
 }
 
 /// A change that may be made. Its room is reserved until [`Accounts::release`].
@@ -97,6 +101,7 @@ pub struct Accounts {
     terms: QuotaTerms,
     accounts: HashMap<LimitId, Account>,
     wanted: BTreeSet<LimitId>,
+    limits_owners: bool,
     must_recall: bool,
 }
 
@@ -104,7 +109,7 @@ impl Accounts {
     /// `stored`: the last result of [`Self::to_store`] before the brick's start.
     pub fn new(terms: QuotaTerms, stored: &str) -> Self {
         let (ledger, accounts, wanted) = Default::default();
-        let mut new = Self { ledger, terms: terms.clone(), accounts, wanted, must_recall: false };
+        let mut new = Self { ledger, terms: terms.clone(), accounts, wanted, limits_owners: false, must_recall: false };
         new.change_terms(terms);
         let lines = stored.strip_prefix(STORED_HEAD).filter(|_| new.terms.sets > 1).unwrap_or_default().lines();
         for (id, numbers) in lines.filter_map(parse_line) {
@@ -119,6 +124,7 @@ impl Accounts {
             let account = self.accounts.entry(*id).or_insert_with(|| Account::new(id.unit, *bounds, terms.sets));
             account.change_terms(*bounds, terms.sets);
         }
+        self.limits_owners = terms.limits.keys().any(|id| folder_of(id).is_none());
         self.terms = terms;
     }
 
@@ -136,25 +142,34 @@ impl Accounts {
     /// A folder that the ledger lacks is empty here, unless the count has yet to find it.
     fn total(&self, id: LimitId) -> Tally {
         let unknown = || self.ledger.total(Gfid::ROOT).filter(|all| !all.is_counted()).map(|_| Tally::UNCOUNTED);
-        self.ledger.total(folder_gfid(id.folder)).or_else(unknown).unwrap_or_default()
+        self.ledger.total_of(id.subject).or_else(unknown).unwrap_or_default()
     }
 
     /// The limits on a directory and above it, the innermost first.
     pub fn limits_above(&self, directory: Gfid) -> impl Iterator<Item = LimitId> {
-        let folders = self.ledger.upwards(directory).map(folder_id);
-        folders
-            .flat_map(|folder| UNITS.map(|unit| LimitId { folder, unit }))
-            .filter(|id| self.accounts.contains_key(id))
+        self.limits_of(self.ledger.upwards(directory).map(folder))
+    }
+
+    fn limits_of(&self, subjects: impl Iterator<Item = Subject>) -> impl Iterator<Item = LimitId> {
+        let ids = subjects.flat_map(|subject| UNITS.map(|unit| LimitId { subject, unit }));
+        ids.filter(|id| self.accounts.contains_key(id))
+    }
+
+    /// The limits that a change comes under, once for each name, and those that it is under already.
+    fn limits_around(&self, demand: &Demand) -> [Vec<LimitId>; 2] {
+        let stays = if demand.former_owner.is_some() { &demand.places } else { &demand.origins };
+        [(&demand.places, demand.owner), (stays, demand.former_owner.or(demand.owner))].map(|(places, owner)| {
+            let owners = owner.filter(|_| self.limits_owners).into_iter().flat_map(Owner::subjects);
+            places.iter().flat_map(|place| self.limits_above(*place).chain(self.limits_of(owners.clone()))).collect()
+        })
     }
 
     /// See [`Ledger::record`]. Only a change `by_client` takes or frees room.
     pub fn record(&mut self, place: (Gfid, NameKey), entries: [Entry; 2], is_new: bool, by_client: bool) {
         let accounts = &mut self.accounts;
-        self.ledger.record(place, entries, is_new, &mut |folder, gain| {
+        self.ledger.record(place, entries, is_new, &mut |subject, gain| {
             for unit in UNITS {
-                accounts
-                    .entry(LimitId { folder: folder_id(folder), unit })
-                    .and_modify(|account| account.gain(gain, by_client));
+                accounts.entry(LimitId { subject, unit }).and_modify(|account| account.gain(gain, by_client));
             }
         });
     }
@@ -165,13 +180,14 @@ impl Accounts {
     /// It must wait for a round, or is refused.
     pub fn admit(&mut self, demand: &Demand, wish: &mut Wish) -> Result<Admission, Denial> {
         self.withdraw(wish);
-        let above = |places: &[Gfid]| places.iter().flat_map(|place| self.limits_above(*place)).collect::<Vec<_>>();
-        let (limits, former) = (above(&demand.places), above(&demand.origins));
-        let entered = limits.iter().filter(|id| !demand.is_move || !former.contains(id));
+        let [limits, former] = self.limits_around(demand);
+        let is_move = demand.is_move || demand.former_owner.is_some();
+        let entered = limits.iter().filter(|id| !is_move || !former.contains(id));
         if demand.is_of_directory && self.terms.sets > 1 && entered.clone().next().is_some() {
             return Err(Denial::Crosses);
         }
-        let is_blind = self.terms.is_arbiter && !demand.origins.is_empty() && demand.asker == Asker::Client;
+        let is_blind =
+            self.terms.is_arbiter && (is_move || !demand.origins.is_empty()) && demand.asker == Asker::Client;
         if is_blind && entered.clone().any(|id| id.unit == Unit::Bytes) {
             // It follows if the copies with contents make the change.
             return Err(Denial::Exceeds);
@@ -185,13 +201,13 @@ impl Accounts {
         }
         self.check(&needs, demand.asker, wish)?;
         let is_near = self.reserve(&limits, &needs) || demand.places.iter().any(|place| self.is_unknown(*place));
-        let has_crossed = demand.is_move && limits.first() != former.first();
+        let innermost = |limits: &[LimitId]| limits.iter().find_map(folder_of);
+        let has_crossed = demand.is_move && innermost(&limits) != innermost(&former);
         self.must_recall |= has_crossed && demand.is_of_directory;
-        let notice = match limits.first() {
-            _ if has_crossed => Notice::Crossed,
-            _ if is_near => Notice::Near,
-            Some(innermost) => Notice::far(folder_gfid(innermost.folder)),
-            None => Notice::Unlimited,
+        let notice = match (has_crossed, is_near) {
+            (true, _) => Notice::Crossed,
+            (false, true) => Notice::Near,
+            (false, false) => Notice::far(innermost(&limits), self.limits_owners),
         };
         Ok(Admission { reserved: needs, notice })
     }
@@ -338,7 +354,7 @@ impl Accounts {
 
     /// The nearest limits above a directory, with this set's use, or `with_others` the volume's as of the last round.
     pub fn space(&self, directory: Gfid, with_others: bool) -> Option<LimitedSpace> {
-        let folder = folder_gfid(self.limits_above(directory).next().filter(|_| self.terms.deems_statfs)?.folder);
+        let folder = folder_of(&self.limits_above(directory).next().filter(|_| self.terms.deems_statfs)?)?;
         let [bytes, objects] = UNITS.map(|unit| self.limits_above(directory).find(|id| id.unit == unit));
         let others = |id: &LimitId| amount(self.accounts[id].known_use(Tally::NOTHING)) * u64::from(with_others);
         let mut used = FolderUse::default();
@@ -351,5 +367,12 @@ impl Accounts {
         }
         let hard = |id: LimitId| self.accounts[&id].bounds.hard;
         Some(LimitedSpace { folder, bytes: bytes.map(hard), objects: objects.map(hard), used })
+    }
+}
+
+const fn folder_of(id: &LimitId) -> Option<Gfid> {
+    match id.subject {
+        Subject::Folder(folder) => Some(folder_gfid(folder)),
+        Subject::User(_) | Subject::Group(_) => None,
     }
 }

@@ -4,11 +4,13 @@
 //! change also states what its name holds now, which overrides what the listing saw. The listing becomes the directory's
 //! sum only when all changes have ended that began before its end: it may have seen their effect already.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::{Add, Neg, Sub};
 
-use mortar_api::quota::{FolderUse, Unit};
+use mortar_api::quota::{FolderUse, Subject, Unit};
 use mortar_types::Gfid;
+
+use super::folder;
 
 /// A file's length counts in units of this many bytes.
 const BLOCK_BYTES: u64 = 512;
@@ -92,11 +94,24 @@ impl Sub for Tally {
     }
 }
 
+/// Whom a file belongs to.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Owner {
+    pub uid: u32,
+    pub gid: u32,
+}
+
+impl Owner {
+    pub(super) const fn subjects(self) -> [Subject; 2] {
+        [Subject::User(self.uid), Subject::Group(self.gid)]
+    }
+}
+
 /// What a name leads to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Entry {
     Nothing,
-    File(Tally),
+    File(Tally, Owner),
     /// `number`: of the inode on the brick's file system. During a heal, two directories may have one gfid.
     Directory {
         gfid: Gfid,
@@ -118,8 +133,8 @@ impl NameKey {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket(u64);
 
-/// Is told what a directory and all below it gain by a change.
-pub(super) type Gains<'a> = &'a mut dyn FnMut(Gfid, Tally);
+/// Is told what each folder, user and group gains by a change.
+pub(super) type Gains<'a> = &'a mut dyn FnMut(Subject, Tally);
 
 #[derive(Debug)]
 struct Row {
@@ -130,6 +145,8 @@ struct Row {
     own: Tally,
     /// `own`, and the totals of its subdirectories.
     total: Tally,
+    /// The bytes of `own` by owner, sorted, and without zeroes.
+    owned: Vec<(Owner, i128)>,
 }
 
 #[derive(Default, Debug)]
@@ -145,6 +162,8 @@ pub struct Ledger {
     rows: HashMap<Gfid, Row>,
     /// Pairs of a parent and a subdirectory.
     children: BTreeSet<(Gfid, Gfid)>,
+    /// The bytes of each user and group that has any.
+    owned: HashMap<Subject, i128>,
     to_list: Vec<Gfid>,
     listings: HashMap<Gfid, Listing>,
     ended_listings: VecDeque<(Ticket, Gfid)>,
@@ -157,8 +176,12 @@ impl Default for Ledger {
     fn default() -> Self {
         let own = Tally { uncounted: 1, ..Tally::DIRECTORY };
         Self {
-            rows: HashMap::from([(Gfid::ROOT, Row { parent: Gfid::ROOT, number: 0, own, total: own })]),
+            rows: HashMap::from([(
+                Gfid::ROOT,
+                Row { parent: Gfid::ROOT, number: 0, own, total: own, owned: Vec::new() },
+            )]),
             children: BTreeSet::new(),
+            owned: HashMap::new(),
             to_list: vec![Gfid::ROOT],
             listings: HashMap::new(),
             ended_listings: VecDeque::new(),
@@ -173,6 +196,15 @@ impl Ledger {
     /// A directory with all below it; `None` if it is unknown.
     pub fn total(&self, directory: Gfid) -> Option<Tally> {
         self.rows.get(&directory).map(|row| row.total)
+    }
+
+    /// What a subject has; `None` for an unknown folder.
+    pub fn total_of(&self, subject: Subject) -> Option<Tally> {
+        if let Subject::Folder(id) = subject {
+            return self.total(super::folder_gfid(id));
+        }
+        let (bytes, uncounted) = (self.owned.get(&subject).copied().unwrap_or(0), (!self.is_counted()).into());
+        Some(Tally { bytes, uncounted, ..Tally::NOTHING })
     }
 
     /// Whether every directory has been listed once.
@@ -233,8 +265,11 @@ impl Ledger {
             }
             return;
         }
-        let file = |entry| if let Entry::File(tally) = entry { tally } else { Tally::NOTHING };
-        self.add_own(parent, file(now) - file(was), gains);
+        let file = |entry| if let Entry::File(tally, owner) = entry { (tally, owner) } else { Default::default() };
+        let [(lost, former), (gained, owner)] = [was, now].map(file);
+        self.add_own(parent, gained - lost, gains);
+        self.add_owned(parent, owner, gained.bytes, gains);
+        self.add_owned(parent, former, -lost.bytes, gains);
         if let Entry::Directory { gfid, number } = was
             && self.rows.get(&gfid).is_some_and(|row| (row.parent, row.number) == (parent, number))
         {
@@ -304,14 +339,22 @@ impl Ledger {
 
     fn take_sum(&mut self, directory: Gfid, listing: &Listing) {
         let (mut own, mut gone) = (Tally::DIRECTORY, self.subdirectories(directory).collect::<BTreeSet<_>>());
+        let mut owned: BTreeMap<Owner, i128> =
+            self.rows[&directory].owned.iter().map(|(owner, bytes)| (*owner, -bytes)).collect();
         for entry in listing.seen.values() {
             match entry {
                 Entry::Nothing => {}
-                Entry::File(tally) => own = own + *tally,
+                Entry::File(tally, owner) => {
+                    own = own + *tally;
+                    *owned.entry(*owner).or_default() += tally.bytes;
+                }
                 Entry::Directory { gfid, .. } => _ = gone.remove(gfid),
             }
         }
         self.add_own(directory, own - self.rows[&directory].own, &mut |_, _| ());
+        for (owner, bytes) in owned {
+            self.add_owned(directory, owner, bytes, &mut |_, _| ());
+        }
         for gfid in gone {
             self.remove(gfid, &mut |_, _| ());
         }
@@ -325,11 +368,36 @@ impl Ledger {
         self.add_totals(directory, gain, gains);
     }
 
+    fn add_owned(&mut self, directory: Gfid, owner: Owner, bytes: i128, gains: Gains) {
+        let Some(Row { owned, .. }) = self.rows.get_mut(&directory).filter(|_| bytes != 0) else { return };
+        match owned.binary_search_by_key(&owner, |(owner, _)| *owner) {
+            Ok(at) if owned[at].1 == -bytes => _ = owned.remove(at),
+            Ok(at) => owned[at].1 += bytes,
+            Err(at) => {
+                // Most directories have one owner.
+                owned.reserve_exact(usize::from(owned.is_empty()));
+                owned.insert(at, (owner, bytes));
+            }
+        }
+        self.add_to_owner(owner, bytes, gains);
+    }
+
+    fn add_to_owner(&mut self, owner: Owner, bytes: i128, gains: Gains) {
+        for subject in owner.subjects() {
+            let sum = self.owned.entry(subject).or_default();
+            *sum += bytes;
+            if *sum == 0 {
+                self.owned.remove(&subject);
+            }
+            gains(subject, Tally { bytes, ..Tally::NOTHING });
+        }
+    }
+
     fn add_totals(&mut self, mut directory: Gfid, gain: Tally, gains: Gains) {
         loop {
             let row = self.rows.get_mut(&directory).expect("every row's parent has a row");
             row.total = row.total + gain;
-            gains(directory, gain);
+            gains(folder(directory), gain);
             if directory.is_root() {
                 return;
             }
@@ -357,7 +425,7 @@ impl Ledger {
             None => {
                 // A new one is listed too: a client may have filled it before this record.
                 let own = Tally { uncounted: (!is_new).into(), ..Tally::DIRECTORY };
-                self.rows.insert(gfid, Row { parent, number, own, total: own });
+                self.rows.insert(gfid, Row { parent, number, own, total: own, owned: Vec::new() });
                 self.to_list.push(gfid);
                 own
             }
@@ -376,7 +444,9 @@ impl Ledger {
         while let Some((parent, gfid)) = left.pop() {
             left.extend(self.subdirectories(gfid).map(|child| (gfid, child)));
             self.children.remove(&(parent, gfid));
-            self.rows.remove(&gfid);
+            for (owner, bytes) in self.rows.remove(&gfid).into_iter().flat_map(|row| row.owned) {
+                self.add_to_owner(owner, -bytes, gains);
+            }
             self.listings.remove(&gfid);
         }
     }

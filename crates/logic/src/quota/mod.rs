@@ -1,4 +1,4 @@
-//! Limits on folders (ADR 29).
+//! Limits on folders, users and groups (ADR 32).
 //!
 //! | module | job |
 //! |---|---|
@@ -19,10 +19,11 @@ mod terms;
 mod tests;
 
 pub use accounts::{Accounts, Admission, Asker, Demand, Denial, Wish};
-pub use ledger::{Entry, Ledger, NameKey, Tally, Ticket};
+pub use ledger::{Entry, Ledger, NameKey, Owner, Tally, Ticket};
 pub use notice::{LimitedSpace, Notice};
 pub use terms::{Bounds, QuotaTerms};
 
+use mortar_api::quota::Subject;
 use mortar_types::Gfid;
 use uuid::Uuid;
 
@@ -33,4 +34,8 @@ pub const fn folder_id(gfid: Gfid) -> Uuid {
 
 pub const fn folder_gfid(id: Uuid) -> Gfid {
     Gfid(id.into_bytes())
+}
+
+pub const fn folder(gfid: Gfid) -> Subject {
+    Subject::Folder(folder_id(gfid))
 }

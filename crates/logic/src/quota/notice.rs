@@ -17,9 +17,18 @@ pub enum Notice {
 }
 
 impl Notice {
-    /// For a change whose innermost limit is on this folder.
-    pub(super) fn far(folder: Gfid) -> Self {
-        Self::Far(xxhash_rust::xxh64::xxh64(&folder.0, 0) | 2)
+    /// The bit in [`Self::Far`] that says that users or groups have limits.
+    const OF_OWNERS: u64 = 1;
+
+    /// For a change whose innermost limit is on this folder, if there is one.
+    pub(super) fn far(folder: Option<Gfid>, of_owners: bool) -> Self {
+        let hash = folder.map_or(0, |folder| xxhash_rust::xxh64::xxh64(&folder.0, 0));
+        if folder.is_some() || of_owners { Self::Far(hash << 2 | 2 | u64::from(of_owners)) } else { Self::Unlimited }
+    }
+
+    /// Whether it says that a file which gets another owner may come under a limit.
+    pub const fn may_limit_owners(self) -> bool {
+        matches!(self, Self::Far(number) if number & Self::OF_OWNERS != 0)
     }
 
     pub fn of(xdata: Option<&Dict>) -> Self {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use mortar_api::quota::{LimitId, Unit};
+use mortar_api::quota::{LimitId, Subject, Unit};
 
 /// The two values of a limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,7 +27,7 @@ pub struct QuotaTerms {
 impl QuotaTerms {
     /// The option of the layer `features/quota` for [`Self::sets`]. A brick counts if it is there.
     pub const SETS: &str = "replica-sets";
-    /// The option for [`Self::limits`]: `GFID:UNIT:HARD:SOFT`, separated by commas.
+    /// The option for [`Self::limits`]: `SUBJECT:UNIT:HARD:SOFT`, separated by commas.
     pub const LIMITS: &str = "limits";
 
     pub fn print_limits(limits: impl Iterator<Item = (LimitId, Bounds)>) -> String {
@@ -46,7 +46,7 @@ pub(super) fn print_line<const N: usize>(id: LimitId, numbers: [u64; N]) -> Stri
         Unit::Bytes => "bytes",
         Unit::Objects => "objects",
     };
-    numbers.iter().fold(format!("{}:{unit}", id.folder), |mut line, number| {
+    numbers.iter().fold(format!("{}:{unit}", id.subject), |mut line, number| {
         let _ = write!(line, ":{number}");
         line
     })
@@ -54,12 +54,18 @@ pub(super) fn print_line<const N: usize>(id: LimitId, numbers: [u64; N]) -> Stri
 
 pub(super) fn parse_line<const N: usize>(line: &str) -> Option<(LimitId, [u64; N])> {
     let mut words = line.split(':');
-    let folder = words.next()?.parse().ok()?;
+    let first = words.next()?;
+    let subject = match first.split_once('=') {
+        None => Subject::Folder(first.parse().ok()?),
+        Some(("uid", uid)) => Subject::User(uid.parse().ok()?),
+        Some(("gid", gid)) => Subject::Group(gid.parse().ok()?),
+        Some(_) => return None,
+    };
     let unit = match words.next()? {
         "bytes" => Unit::Bytes,
         "objects" => Unit::Objects,
         _ => return None,
     };
     let numbers: Vec<u64> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
-    Some((LimitId { folder, unit }, numbers.try_into().ok()?))
+    Some((LimitId { subject, unit }, numbers.try_into().ok()?))
 }

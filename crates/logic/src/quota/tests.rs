@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use mortar_api::quota::{Collected, LimitId, Unit};
+use mortar_api::quota::{Collected, LimitId, Subject, Unit};
 use mortar_types::Gfid;
 use proptest::prelude::*;
 
 use super::*;
 
 const MIB: u64 = 1 << 20;
-const LIMIT: LimitId = LimitId { folder: folder_id(Gfid::ROOT), unit: Unit::Bytes };
+const LIMIT: LimitId = LimitId { subject: folder(Gfid::ROOT), unit: Unit::Bytes };
 
 fn terms(sets: usize, hard: u64) -> QuotaTerms {
     let limits = BTreeMap::from([(LIMIT, Bounds { hard, soft: hard })]);
@@ -39,13 +39,14 @@ impl Brick {
     fn start(terms: QuotaTerms, bytes: u64, stored: String) -> Self {
         let mut accounts = Accounts::new(terms, &stored);
         assert_eq!(accounts.ledger.begin_listing(), Some(Gfid::ROOT));
-        accounts.ledger.see(place(0, 0), Entry::File(Tally::file(bytes)));
+        accounts.ledger.see(place(0, 0), Entry::File(Tally::file(bytes), Owner::default()));
         accounts.ledger.end_listing(Gfid::ROOT);
         Self { accounts, bytes, stored }
     }
 
     fn resize(&mut self, bytes: u64, by_client: bool) {
-        let entries = [std::mem::replace(&mut self.bytes, bytes), bytes].map(|it| Entry::File(Tally::file(it)));
+        let entries =
+            [std::mem::replace(&mut self.bytes, bytes), bytes].map(|it| Entry::File(Tally::file(it), Owner::default()));
         self.accounts.record(place(0, 0), entries, false, by_client);
     }
 
@@ -166,7 +167,8 @@ fn a_lowered_limit_holds_at_once() {
 
 #[test]
 fn limits_are_read_as_they_are_printed() {
-    let limits = terms(1, 77).limits;
+    let subjects = [LIMIT.subject, Subject::User(7), Subject::Group(8)];
+    let limits = BTreeMap::from(subjects.map(|subject| (LimitId { subject, ..LIMIT }, Bounds { hard: 77, soft: 5 })));
     assert_eq!(QuotaTerms::parse_limits(&QuotaTerms::print_limits(limits.clone().into_iter())), Some(limits));
     assert_eq!(QuotaTerms::parse_limits("00000000-0000-0000-0000-000000000001:bytes:1"), None);
 }
@@ -190,13 +192,16 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
+/// A directory and a name in it, with what that led to and leads to now.
+type Record = ((u8, u8), [Entry; 2]);
+
 /// Directories with up to four names each, changed while they are counted.
 #[derive(Default)]
 struct Disk {
     ledger: Ledger,
     names: BTreeMap<(u8, u8), Entry>,
     /// Changes that are on the disk and not recorded: their tickets, and what they record.
-    under_way: Vec<(Ticket, Vec<((u8, u8), [Entry; 2])>)>,
+    under_way: Vec<(Ticket, Vec<Record>)>,
     /// The listing: its directory, the next name, and what it has read of the one before.
     listing: Option<(u8, u8, Entry)>,
 }
@@ -217,7 +222,8 @@ impl Disk {
     fn total(&self, number: u8) -> Tally {
         let files = |directory| (0..4).map(move |name| self.at((directory, name)));
         let own = |directory| {
-            files(directory).fold(Tally::DIRECTORY, |sum, it| if let Entry::File(file) = it { sum + file } else { sum })
+            files(directory)
+                .fold(Tally::DIRECTORY, |sum, it| if let Entry::File(file, _) = it { sum + file } else { sum })
         };
         self.below(number).into_iter().fold(Tally::NOTHING, |sum, directory| sum + own(directory))
     }
@@ -236,8 +242,11 @@ impl Disk {
         }
         let records = match (kind, was) {
             (0, Entry::Nothing) => vec![(from, [was, directory(fresh)])],
-            (1, Entry::Nothing | Entry::File(_)) => {
-                vec![(from, [was, Entry::File(Tally::file(u64::from(fresh) * 99))])]
+            (1, Entry::Nothing | Entry::File(..)) => {
+                vec![(
+                    from,
+                    [was, Entry::File(Tally::file(u64::from(fresh) * 99), Owner { uid: u32::from(fresh) % 3, gid: 0 })],
+                )]
             }
             (2, _) => vec![(from, [was, Entry::Nothing])],
             (3.., _) if self.at(to) == Entry::Nothing && !inside.contains(&to.0) && from != to => {
@@ -335,6 +344,14 @@ proptest! {
         }
         for number in disk.below(0) {
             prop_assert_eq!(disk.ledger.total(gfid(number)), Some(disk.total(number)), "directory {}", number);
+        }
+        for uid in 0..3 {
+            let entries = disk.below(0).into_iter().flat_map(|directory| (0..4).map(move |name| (directory, name)));
+            let owned = entries.map(|name| match disk.at(name) {
+                Entry::File(file, owner) if owner.uid == uid => file.used().bytes,
+                _ => 0,
+            });
+            prop_assert_eq!(disk.ledger.total_of(Subject::User(uid)).map(|it| it.used().bytes), Some(owned.sum()));
         }
     }
 }

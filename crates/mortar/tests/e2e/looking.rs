@@ -155,6 +155,20 @@ fn views() -> Result<()> {
     gfs1.ok(&format!("mortar volume heal imap0 split-brain {choice}"))?;
     console.shows("✓ All is well", &[], &[to_paste])?;
 
+    kolab.ok(&format!("mkdir {SPOOL}/{FILE} && truncate -s 9M {SPOOL}/{FILE}/large"))?;
+    gfs1.ok(&format!("mortar volume quota imap0 enable && mortar volume quota imap0 limit-usage /{FILE} 10MB"))?;
+    let folder = FILE_SHOWN.trim_start_matches("/inbox");
+    console.shows(
+        "! 1 warning",
+        &["holds 9.0 MiB of 10.0 MiB", "Largest folders", "9 MiB in 1 file: /secret-name<img"],
+        &[],
+    )?;
+    for line in ["mortar du imap0", "mortar volume quota imap0 list", "gluster volume quota imap0 list"] {
+        shows(gfs1, line, &[folder])?;
+    }
+    shows(gfs1, &query("mortar_limit_used_ratio"), &["=> 0.9 "])?;
+    gfs1.ok("mortar volume quota imap0 disable --yes")?;
+
     gfs2.kill_all();
     shows(
         gfs1,

@@ -203,6 +203,43 @@ fn arbiter() -> Result<()> {
 }
 
 #[test]
+fn users_and_groups_have_limits_across_folders_and_sets() {
+    if needs::met("users_and_groups_have_limits_across_folders_and_sets", &needs::LAB) {
+        must(owners());
+    }
+}
+
+fn owners() -> Result<()> {
+    let lab = volume(1, "replica 2 gfs1:/srv/gfs/a gfs1:/srv/gfs/b gfs1:/srv/gfs/c gfs1:/srv/gfs/d")?;
+    let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
+    kolab.ok("cd /mnt/v && mkdir -m 777 one two && truncate -s 4M one/old && chown 1000:70 one/old")?;
+    quota(&lab, "limit-user 1000 10MB")?;
+    quota(&lab, "limit-group 70 12MB")?;
+    let fills = |uid| {
+        let writer = "for name in {a..z}; do head -c 1M /dev/zero > /mnt/v/two/$UID$name || exit 0; done; exit 1";
+        says(
+            kolab,
+            &format!("setpriv --reuid {uid} --regid 70 --clear-groups bash -c '{writer}'"),
+            "Disk quota exceeded",
+        )
+    };
+    fills(1000)?;
+    fills(1001)?;
+    says(
+        gfs1,
+        "mortar volume quota imap0 list-owners | xargs",
+        "uid=1000 10.0 MiB 8.0 MiB 10.0 MiB 100% gid=70 12.0 MiB",
+    )?;
+    // Root's files are answered early, but not their change of owner.
+    let gives = "cd /mnt/v/one && for name in a b c; do echo data > $name; done; ! chown 1000 c";
+    says(kolab, gives, "Disk quota exceeded")?;
+    kolab.ok("cd /mnt/v && mv one/old two/moved && chown 1002 two/moved && chown 1000 one/c")?;
+    says(gfs1, "mortar volume quota imap0 list-owners | xargs", "uid=1000 6.0 MiB")?;
+    quota(&lab, "remove-group 70")?;
+    kolab.ok("truncate -s 50M /mnt/v/two/moved").map(drop)
+}
+
+#[test]
 fn a_limit_holds_for_the_client_of_glusterfs() {
     if needs::met("a_limit_holds_for_the_client_of_glusterfs", &cluster::with_glusterfs(&needs::LAB)) {
         must(their_client());

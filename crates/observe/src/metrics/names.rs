@@ -88,6 +88,8 @@ metrics! {
     DISK_FREE = Gauge "mortar_brick_disk_free_bytes" ["volume", "brick"] "What clients may still fill of it.";
     DISK_INODES = Gauge "mortar_brick_disk_inodes" ["volume", "brick"] "Inodes of the file system; 0: as many as needed.";
     DISK_INODES_FREE = Gauge "mortar_brick_disk_inodes_free" ["volume", "brick"] "Inodes that are left.";
+    LIMIT_USED = Gauge "mortar_limit_used_ratio" ["volume", "subject", "unit"]
+        "How much of its hard limit a folder, user or group has used; only for the 100 fullest that are beyond their soft limits.";
 
     HEAL_PENDING = Gauge "mortar_heal_pending" ["volume"] "What this node's heal daemon has left to heal.";
     HEAL_SPLIT_BRAIN = Gauge "mortar_heal_split_brain" ["volume"] "What of that is in split-brain and waits for a person.";

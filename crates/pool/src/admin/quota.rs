@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use axum::Router;
 use mortar_api::quota::{
-    ChangeQuota, FolderSize, GetSizes, LimitId, LimitList, ListLimits, ListedLimit, QuotaAction, Sizes, Unit,
+    ChangeQuota, GetSizes, LimitId, LimitList, ListLimits, ListedLimit, QuotaAction, Sizes, Subject, Target, Unit,
 };
 use mortar_api::volume::Changed;
 use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::quota::{Limit, QuotaChange, QuotaRefusal};
 use mortar_logic::pool::{Command, Volume, VolumeState, served};
-use mortar_logic::quota::folder_id;
+use mortar_logic::quota::folder;
 use mortar_logic::values::size;
 use mortar_types::Gfid;
 use tokio::time::Instant;
@@ -29,10 +29,6 @@ use crate::quota::survey::{self, NoFolder, Survey};
 /// How long a command waits until the bricks follow it, and how often it looks.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-
-/// The folders that `mortar du` lists, and how many each brick names for that.
-const LARGEST: usize = 20;
-const LARGEST_OF_BRICK: usize = 200;
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     let router = route(router, |mortard, request: ChangeQuota| async move { change(&mortard, request).await });
@@ -73,8 +69,8 @@ async fn change(mortard: &Mortard, request: ChangeQuota) -> Result<Changed, Erro
             let count =
                 serving.filter(|brick| brick.node == node.uuid() || node.peers.is_connected(brick.node)).count();
             let is_ready = |survey: &Survey| survey.answers() >= count && !survey.is_counting(0);
-            let survey = survey_until(node, &volume, folder_id(Gfid::ROOT), is_ready).await;
-            (applied, doubts(&volume, &survey, 1))
+            let survey = survey_until(node, &volume, folder(Gfid::ROOT), is_ready).await;
+            (applied, survey.doubts(&volume, 1))
         }
         QuotaAction::Disable => (write(QuotaChange::Disable).await?, Vec::new()),
         QuotaAction::Set { name, value } => {
@@ -82,24 +78,23 @@ async fn change(mortard: &Mortard, request: ChangeQuota) -> Result<Changed, Erro
             let notes = served::judge(std::slice::from_ref(&option)).notes;
             (write(QuotaChange::Set { key: option.0, value: option.1 }).await?, notes)
         }
-        QuotaAction::Remove { path, unit } => {
-            let id = limit_at(node, &volume, &normal(&path)?, unit).await?;
+        QuotaAction::Remove { target, unit } => {
+            let id = limit_of(node, &volume, &target, unit).await?;
             let applied = write(QuotaChange::Remove { id }).await?;
-            survey_until(node, &volume, id.folder, |survey| survey.enforces(0, unit, None)).await;
+            survey_until(node, &volume, id.subject, |survey| survey.enforces(0, unit, None)).await;
             (applied, Vec::new())
         }
-        QuotaAction::Limit { path, unit, hard, soft_percent } => {
-            let path = normal(&path)?;
-            let id = LimitId { folder: find(node, &volume, &path).await?, unit };
+        QuotaAction::Limit { target, unit, hard, soft_percent } => {
+            let (path, id) = (name_of(&target)?, LimitId { subject: subject_of(node, &volume, &target).await?, unit });
             let limit = Limit { id, path, hard, soft_percent };
             let gone = check_sets(node, &volume, &limit).await?;
             let applied = write(QuotaChange::Limit { limit: limit.clone(), gone }).await?;
-            let survey = survey_until(node, &volume, id.folder, |survey| survey.enforces(0, unit, Some(hard))).await;
+            let survey = survey_until(node, &volume, id.subject, |survey| survey.enforces(0, unit, Some(hard))).await;
             if volume.subvolumes() > 1 {
                 // The sets have their shares even if one fails right after this command.
                 mortard.rounds.run(node, &RunRound { volume: volume.name.clone(), limits: vec![id] }).await;
             }
-            (applied, doubts(&volume, &survey, 1).into_iter().chain(below_use(&limit, &survey)).collect())
+            (applied, survey.doubts(&volume, 1).into_iter().chain(below_use(&limit, &survey)).collect())
         }
     };
     Ok(Changed { warnings, ..changed(applied) })
@@ -107,10 +102,10 @@ async fn change(mortard: &Mortard, request: ChangeQuota) -> Result<Changed, Erro
 
 /// Refuses a limit that cannot be shared now. Returns the limits of removed folders that had its path.
 async fn check_sets(node: &Node, volume: &Volume, limit: &Limit) -> Result<Vec<LimitId>, Error> {
-    let former = volume.limits.iter().filter(|known| known.path == limit.path && known.id.folder != limit.id.folder);
+    let former = volume.limits.iter().filter(|known| known.path == limit.path && known.id.subject != limit.id.subject);
     let former: Vec<LimitId> = former.map(|known| known.id).collect();
-    let folders: Vec<Uuid> = former.iter().chain([&limit.id]).map(|id| id.folder).collect();
-    let survey = Survey::of(node, volume, &folders).await;
+    let subjects: Vec<Subject> = former.iter().chain([&limit.id]).map(|id| id.subject).collect();
+    let survey = Survey::of(node, volume, &subjects).await;
     if let Some(brick) = survey.silent(volume) {
         let why = format!(
             "No brick of the replica set of {} answers, so the size of {} is unknown. Bring one back, and set the limit then.",
@@ -133,26 +128,16 @@ fn below_use(limit: &Limit, survey: &Survey) -> Option<String> {
         .then(|| format!("{} holds {amount} already, which is more than the limit. {advice}", limit.path))
 }
 
-/// Surveys one folder until `is_ready`, or for [`FOLLOWED_WITHIN`].
-async fn survey_until(node: &Node, volume: &Volume, folder: Uuid, is_ready: impl Fn(&Survey) -> bool) -> Survey {
+/// Surveys one subject until `is_ready`, or for [`FOLLOWED_WITHIN`].
+async fn survey_until(node: &Node, volume: &Volume, subject: Subject, is_ready: impl Fn(&Survey) -> bool) -> Survey {
     let until = Instant::now() + FOLLOWED_WITHIN;
     loop {
-        let survey = Survey::of(node, volume, &[folder]).await;
+        let survey = Survey::of(node, volume, &[subject]).await;
         if is_ready(&survey) || Instant::now() >= until {
             return survey;
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
-}
-
-/// Why the figures of a survey of `count` folders may be too low.
-fn doubts(volume: &Volume, survey: &Survey, count: usize) -> Vec<String> {
-    let silent =
-        |brick| format!("No brick of the replica set of {} answers, so its files are not counted.", named(brick));
-    let counting =
-        "The bricks are still counting. Until they have ended, sizes are too low and limits may be exceeded.";
-    let counting = (0..count).any(|at| survey.is_counting(at)).then(|| counting.to_owned());
-    survey.silent(volume).map(silent).into_iter().chain(counting).collect()
 }
 
 /// A path without repeated or trailing slashes.
@@ -179,17 +164,30 @@ async fn find(node: &Node, volume: &Volume, path: &str) -> Result<Uuid, Error> {
     })
 }
 
-/// The limit of the folder that has this path, or else that had it.
-async fn limit_at(node: &Node, volume: &Volume, path: &str, unit: Unit) -> Result<LimitId, Error> {
-    let folder = find(node, volume, path).await;
-    let of_unit = || volume.limits.iter().filter(|limit| limit.id.unit == unit);
-    let limit = match &folder {
-        Ok(folder) => of_unit().find(|limit| limit.id.folder == *folder),
-        Err(_) => of_unit().find(|limit| limit.path == path),
+/// What a limit on the target is listed as.
+fn name_of(target: &Target) -> Result<String, Error> {
+    if let Target::Path(path) = target { normal(path) } else { Ok(target.to_string()) }
+}
+
+async fn subject_of(node: &Node, volume: &Volume, target: &Target) -> Result<Subject, Error> {
+    Ok(match target {
+        Target::Path(path) => Subject::Folder(find(node, volume, &normal(path)?).await?),
+        Target::User(uid) => Subject::User(*uid),
+        Target::Group(gid) => Subject::Group(*gid),
+    })
+}
+
+/// The target's limit. If its path leads nowhere, the limit that was set by that path.
+async fn limit_of(node: &Node, volume: &Volume, target: &Target, unit: Unit) -> Result<LimitId, Error> {
+    let (name, subject) = (name_of(target)?, subject_of(node, volume, target).await);
+    let mut of_unit = volume.limits.iter().filter(|limit| limit.id.unit == unit);
+    let limit = match &subject {
+        Ok(subject) => of_unit.find(|limit| limit.id.subject == *subject),
+        Err(_) => of_unit.find(|limit| limit.path == name),
     };
-    match (limit, folder) {
+    match (limit, subject) {
         (Some(limit), _) => Ok(limit.id),
-        (None, Ok(_)) => Err(Error::new(ErrorKind::NotFound, format!("Limit not set on {path}"))),
+        (None, Ok(_)) => Err(Error::new(ErrorKind::NotFound, format!("Limit not set on {name}"))),
         (None, Err(error)) => Err(error),
     }
 }
@@ -198,17 +196,19 @@ async fn list(node: &Node, request: &ListLimits) -> Result<LimitList, Error> {
     let volume = started(node, &request.volume, true).await?;
     let (mut limits, mut warnings): (Vec<&Limit>, _) = (Vec::new(), Vec::new());
     if request.paths.is_empty() {
-        limits.extend(volume.limits.iter().filter(|limit| limit.id.unit == request.unit));
+        let is_asked =
+            |id: LimitId| id.unit == request.unit && matches!(id.subject, Subject::Folder(_)) != request.of_owners;
+        limits.extend(volume.limits.iter().filter(|limit| is_asked(limit.id)));
     }
     for path in &request.paths {
-        match limit_at(node, &volume, &normal(path)?, request.unit).await {
+        match limit_of(node, &volume, &Target::Path(path.clone()), request.unit).await {
             Ok(id) => limits.extend(volume.limits.iter().find(|limit| limit.id == id)),
             Err(error) if request.paths.len() == 1 => return Err(error),
             Err(error) => warnings.push(error.message),
         }
     }
-    let survey = Survey::of(node, &volume, &limits.iter().map(|limit| limit.id.folder).collect::<Vec<_>>()).await;
-    warnings.extend(doubts(&volume, &survey, limits.len()));
+    let survey = Survey::of(node, &volume, &limits.iter().map(|limit| limit.id.subject).collect::<Vec<_>>()).await;
+    warnings.extend(survey.doubts(&volume, limits.len()));
     let mut listed = Vec::new();
     for (at, limit) in limits.into_iter().enumerate() {
         let (bounds, soft_percent) = (volume.bounds(limit), volume.soft_percent(limit));
@@ -223,7 +223,8 @@ async fn list(node: &Node, request: &ListLimits) -> Result<LimitList, Error> {
                 });
             }
             None => {
-                warnings.push(format!("The folder {} was removed. Remove its limit, too, or set it again.", limit.path))
+                warnings
+                    .push(format!("The folder {} was removed. Remove its limit, too, or set it again.", limit.path));
             }
         }
     }
@@ -232,12 +233,5 @@ async fn list(node: &Node, request: &ListLimits) -> Result<LimitList, Error> {
 
 async fn sizes(node: &Node, request: &GetSizes) -> Result<Sizes, Error> {
     let (volume, path) = (started(node, &request.volume, true).await?, normal(&request.path)?);
-    let mut folders = vec![find(node, &volume, &path).await?];
-    folders.extend(survey::largest(node, &volume, folders[0], LARGEST_OF_BRICK).await);
-    let survey = Survey::of(node, &volume, &folders).await;
-    let inside = (1..folders.len()).filter_map(|at| Some((survey.path(at)?.to_owned(), survey.used(at))));
-    let mut largest: Vec<FolderSize> = inside.map(|(path, used)| FolderSize { path, used }).collect();
-    largest.sort_by(|one, other| other.used.bytes.cmp(&one.used.bytes).then_with(|| one.path.cmp(&other.path)));
-    largest.truncate(LARGEST);
-    Ok(Sizes { folder: FolderSize { path, used: survey.used(0) }, largest, warnings: doubts(&volume, &survey, 1) })
+    Ok(survey::sizes(node, &volume, find(node, &volume, &path).await?, path).await)
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use mortar_api::quota::Unit;
 use mortar_api::status::PoolStatus;
 use mortar_observe::metrics::{Page, Scope, names};
 
@@ -23,6 +24,7 @@ pub(super) fn of(node: &Node, sample: &Sample, status: &PoolStatus) -> Page {
         }
     }
     bricks(&mut page, node, sample);
+    limits(&mut page, node, sample);
     for heal in &sample.report.heals {
         let labels = [&*heal.volume];
         page.add(names::HEAL_PENDING, &labels, heal.heal.pending as f64);
@@ -75,6 +77,20 @@ fn process(page: &mut Page, name: &str, pid: Option<u32>) {
     page.add(names::PROCESS_CPU, &[name], cpu_s);
     page.add(names::PROCESS_MEMORY, &[name], memory_bytes as f64);
     page.add(names::PROCESS_FILES, &[name], open_files as f64);
+}
+
+fn limits(page: &mut Page, node: &Node, sample: &Sample) {
+    let (view, mut told) = (node.view(), BTreeSet::new());
+    for brick in &sample.report.bricks {
+        let limits = view.state.volumes.get(&brick.volume).map_or(&[][..], |volume| &volume.limits);
+        for filling in &brick.filling {
+            let unit = if filling.limit.unit == Unit::Bytes { "bytes" } else { "objects" };
+            let labels = [&*brick.volume, &filling.path, unit];
+            if let Some(limit) = limits.iter().find(|limit| limit.id == filling.limit).filter(|_| told.insert(labels)) {
+                page.add(names::LIMIT_USED, &labels, filling.used as f64 / limit.hard as f64);
+            }
+        }
+    }
 }
 
 fn bricks(page: &mut Page, node: &Node, sample: &Sample) {

@@ -3,14 +3,20 @@
 use std::collections::BTreeSet;
 
 use futures::future::{FutureExt as _, OptionFuture, join_all};
-use mortar_api::quota::{ASKED_MAX, FolderUse, QuotaAnswer, QuotaQuestion, SeenFolder, Unit};
+use mortar_api::quota::{
+    ASKED_MAX, FolderSize, FolderUse, QuotaAnswer, QuotaQuestion, SeenFolder, Sizes, Subject, Unit,
+};
 use mortar_logic::pool::{Brick, Volume};
 use uuid::Uuid;
 
 use super::ask_brick;
 use crate::members::node::Node;
 
-/// Some folders, as the bricks with contents see them.
+/// The folders that a list of the largest has, and how many each brick names for that.
+const LARGEST: usize = 20;
+const LARGEST_OF_BRICK: usize = 200;
+
+/// Some folders, users or groups, as the bricks with contents see them.
 pub(crate) struct Survey {
     /// For each brick of the volume, and each folder. `None` for a brick that has not answered, and for an arbiter.
     bricks: Vec<Option<Vec<Option<SeenFolder>>>>,
@@ -51,18 +57,25 @@ pub(crate) async fn find(node: &Node, volume: &Volume, path: &str) -> Result<Uui
     found.iter().copied().max_by_key(|one| found.iter().filter(|other| *other == one).count()).ok_or(missing)
 }
 
-/// The folders in `folder` that are among the `count` largest on some brick.
-pub(crate) async fn largest(node: &Node, volume: &Volume, folder: Uuid, count: usize) -> BTreeSet<Uuid> {
-    let answers = ask_all(node, volume, &QuotaQuestion::Largest { folder, count }).await;
+/// The size of a folder, and of the largest folders in it.
+pub(crate) async fn sizes(node: &Node, volume: &Volume, folder: Uuid, path: String) -> Sizes {
+    let answers = ask_all(node, volume, &QuotaQuestion::Largest { folder, count: LARGEST_OF_BRICK }).await;
     let folders = |answer| if let Some(QuotaAnswer::Largest { folders }) = answer { folders } else { Vec::new() };
-    answers.into_iter().flat_map(folders).collect()
+    let inside: BTreeSet<Uuid> = answers.into_iter().flat_map(folders).collect();
+    let subjects: Vec<Subject> = [folder].into_iter().chain(inside).map(Subject::Folder).collect();
+    let survey = Survey::of(node, volume, &subjects).await;
+    let size = |at| Some(FolderSize { path: survey.path(at)?.to_owned(), used: survey.used(at) });
+    let mut largest: Vec<FolderSize> = (1..subjects.len()).filter_map(size).collect();
+    largest.sort_by(|one, other| other.used.bytes.cmp(&one.used.bytes).then_with(|| one.path.cmp(&other.path)));
+    largest.truncate(LARGEST);
+    Sizes { folder: FolderSize { path, used: survey.used(0) }, largest, warnings: survey.doubts(volume, 1) }
 }
 
 impl Survey {
-    pub(crate) async fn of(node: &Node, volume: &Volume, folders: &[Uuid]) -> Self {
+    pub(crate) async fn of(node: &Node, volume: &Volume, subjects: &[Subject]) -> Self {
         let mut bricks = vec![Some(Vec::new()); volume.bricks.len()];
-        for part in folders.chunks(ASKED_MAX) {
-            let answers = ask_all(node, volume, &QuotaQuestion::Look { folders: part.to_vec() }).await;
+        for part in subjects.chunks(ASKED_MAX) {
+            let answers = ask_all(node, volume, &QuotaQuestion::Look { subjects: part.to_vec() }).await;
             for (known, answer) in bricks.iter_mut().zip(answers) {
                 match (known.as_mut(), answer) {
                     (Some(known), Some(QuotaAnswer::Seen { folders })) if folders.len() == part.len() => {
@@ -108,6 +121,17 @@ impl Survey {
     /// Whether some set has not counted the folder yet.
     pub(crate) fn is_counting(&self, at: usize) -> bool {
         self.sets(at).any(|set| set.map(|seen| seen.is_counted).max() == Some(false))
+    }
+
+    /// Why the figures of the first `count` subjects may be too low.
+    pub(crate) fn doubts(&self, volume: &Volume, count: usize) -> Vec<String> {
+        let silent = |Brick { host, path, .. }: &Brick| {
+            format!("No brick of the replica set of {host}:{path} answers, so its files are not counted.")
+        };
+        let counting =
+            "The bricks are still counting. Until they have ended, sizes are too low and limits may be exceeded.";
+        let counting = (0..count).any(|at| self.is_counting(at)).then(|| counting.to_owned());
+        self.silent(volume).map(silent).into_iter().chain(counting).collect()
     }
 
     pub(crate) fn answers(&self) -> usize {

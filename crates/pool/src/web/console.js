@@ -113,6 +113,7 @@ function finding(one) {
 
 let minutes = Number(localStorage.getItem("minutes")) || 60;
 let history = null;
+let sizes = {};
 
 /** Whether any brick of the volume reports. */
 const isSeen = (volume) => volume.bricks.some((brick) => brick.online);
@@ -223,6 +224,17 @@ function bricks(volume) {
         make("tbody", {}, rows))));
 }
 
+/** The largest folders in the root of a volume with quota. */
+function folders({ name }) {
+  if (!sizes[name]?.largest.length) return undefined;
+  const { folder, largest, warnings } = sizes[name];
+  const item = ({ path, used }) => make("li", {}, `${bytes(used.bytes)} in ${many(used.files, "file")}: ${path}`);
+  return make("details", { "data-key": `folders ${name}` },
+    make("summary", { "data-key": `folders summary ${name}` }, `Largest folders, of ${bytes(folder.used.bytes)} in all`),
+    warnings.map((warning) => make("p", { class: "warning" }, warning)),
+    make("ul", { class: "quiet" }, largest.map(item)));
+}
+
 function clients(volume) {
   if (!volume.clients.length) return make("p", { class: "quiet" }, isSeen(volume) ? "No clients." : "Clients are unknown.");
   const item = (client) => make("li", {}, `${client.process} (${client.address}), ${client.kind}, for ${span(client.connected_ms / 1000)}`);
@@ -235,7 +247,7 @@ function card(volume) {
   const copies = volume.copies === 1 ? "one copy of each file" : `${volume.copies} copies of each file`;
   const title = make("div", { class: "row" }, make("h3", {}, volume.name), make("span", { class: "quiet" }, `${volume.state}, ${copies}`));
   if (volume.state !== "started") return make("article", { class: "card" }, title);
-  return make("article", { class: "card" }, title, facts(volume), charts(volume.name), bricks(volume), clients(volume));
+  return make("article", { class: "card" }, title, facts(volume), charts(volume.name), bricks(volume), folders(volume), clients(volume));
 }
 
 // --- Nodes ---------------------------------------------------------------------------------------------------------------------
@@ -286,6 +298,8 @@ async function get(path) {
 
 async function look(withHistory) {
   if (document.hidden && status) return;
+  // A brick that hangs delays only this answer, which is drawn with the next status.
+  if (withHistory) get("folders.json").catch(() => ({})).then((told) => { sizes = told; });
   try {
     const [now, before] = await Promise.all([get("status.json"), withHistory ? get("history.json") : history]);
     [status, history] = [now, before];

@@ -1,6 +1,7 @@
-//! What a browser and Prometheus get from a node: the console, the pool's status and history as JSON, and the metrics.
+//! What a browser and Prometheus get from a node: the console, the pool's status, history and folders as JSON, and the metrics.
 //! All is read-only and needs no login; by default only this machine can reach the address.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,16 +12,21 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use futures::future::join_all;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use mortar_logic::pool::VolumeState;
+use mortar_logic::quota::folder_id;
 use mortar_observe::metrics::Page;
+use mortar_types::Gfid;
 use tokio::net::TcpListener;
 
 use crate::connection_limit::BoundedTasks;
 use crate::members::node::Node;
 use crate::mortard::Mortard;
 use crate::observe::{gathered_history, look};
+use crate::quota::survey;
 
 const HTML: &str = include_str!("console.html");
 const STYLE: &str = include_str!("console.css");
@@ -93,6 +99,7 @@ fn router(mortard: Arc<Mortard>) -> Router {
         .route("/console.js", file("text/javascript; charset=utf-8", SCRIPT))
         .route("/status.json", get(status))
         .route("/history.json", get(history))
+        .route("/folders.json", get(folders))
         .route("/metrics", get(metrics))
         .layer(from_fn(headers))
         .layer(from_fn_with_state(Arc::clone(&mortard.node), known_hosts))
@@ -105,6 +112,17 @@ async fn status(State(mortard): State<Arc<Mortard>>) -> Response {
 
 async fn history(State(mortard): State<Arc<Mortard>>) -> Response {
     axum::Json(gathered_history(&mortard.node, &mortard.observer).await).into_response()
+}
+
+/// The largest folders in the root of each volume that counts them.
+async fn folders(State(mortard): State<Arc<Mortard>>) -> Response {
+    let (node, view) = (&*mortard.node, mortard.node.view());
+    let counting =
+        view.state.volumes.values().filter(|volume| volume.has_quota() && volume.state == VolumeState::Started);
+    let sizes = counting.map(|volume| async move {
+        (&volume.name, survey::sizes(node, volume, folder_id(Gfid::ROOT), "/".to_owned()).await)
+    });
+    axum::Json(join_all(sizes).await.into_iter().collect::<BTreeMap<_, _>>()).into_response()
 }
 
 async fn metrics(State(mortard): State<Arc<Mortard>>) -> Response {

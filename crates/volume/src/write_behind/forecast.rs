@@ -65,6 +65,8 @@ pub(super) struct Forecast {
     writable: WritableFiles,
     /// A reply has told of a limit. Bricks keep room below limits only for the bytes that a mount can queue.
     has_limits: bool,
+    /// Users or groups may have limits, so a file may not fit its new owner.
+    limits_owners: bool,
     /// Advances with every recall. A reply is not learned from if its request was sent in an earlier epoch.
     pub(super) epoch: Epoch,
 }
@@ -98,6 +100,7 @@ impl Default for Forecast {
             written: None,
             writable: WritableFiles::default(),
             has_limits: false,
+            limits_owners: false,
             epoch: Epoch::default(),
         }
     }
@@ -461,6 +464,10 @@ impl Forecast {
         let is_owner = ctx.uid == stat.uid && valid & (UID | GID) == 0;
         let is_plain = valid & !(MODE | UID | GID | ATIME | MTIME | ATIME_NOW | MTIME_NOW) == 0
             && (stat.mode | if valid & MODE != 0 { wanted.mode } else { 0 }) & SET_ID_BITS == 0;
+        let is_handed_over = valid & UID != 0 && wanted.uid != stat.uid || valid & GID != 0 && wanted.gid != stat.gid;
+        if self.limits_owners && is_handed_over {
+            return None;
+        }
         let is_certain = valid & MODE == 0 || self.modes.is_kept(stat, wanted.mode);
         if !is_plain || !is_certain || !is_root && !is_owner {
             return None;

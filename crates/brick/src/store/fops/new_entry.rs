@@ -93,7 +93,7 @@ impl Creations<'_> {
         permission::permit(ctx, parent.loc(), &parent_stat, Want::CHANGE_ENTRIES)?;
         let preop_key = check_preop(&parent, xdata)?;
         let preparent = self.tree.attributes().iatt_from(&parent.inode, parent.loc(), &parent_stat);
-        let gid = if parent_stat.st_mode & S_ISGID != 0 { parent_stat.st_gid } else { ctx.gid };
+        let gid = new_group(ctx, &parent_stat);
         let inode = self.tree.inodes.get(gfid);
         Ok(Creation { ctx, parent, name, parent_stat, preparent, inode, xdata, preop_key, uid: ctx.uid, gid })
     }
@@ -172,6 +172,11 @@ impl Creations<'_> {
         let postparent = self.tree.attributes().iatt(&parent.inode, parent.loc())?;
         Ok(mortar_types::fop::EntryReply { stat, preparent: creation.preparent, postparent, xdata: None })
     }
+}
+
+/// The group of an inode that the caller makes in a directory.
+pub(crate) const fn new_group(ctx: &Context, parent: &Stat) -> u32 {
+    if parent.st_mode & S_ISGID != 0 { parent.st_gid } else { ctx.gid }
 }
 
 /// Takes from the copy of an inode what the kernel has given it from its directory. The original may be older than that

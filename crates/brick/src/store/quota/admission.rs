@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
-use mortar_logic::quota::{Admission, Asker, Demand, Denial, Entry, Tally, Wish};
+use mortar_logic::quota::{Admission, Asker, Demand, Denial, Entry, Owner, Tally, Wish};
 use mortar_sys::Loc;
-use mortar_types::fop::{Link, Rename, Statfs, StatfsReply, Write};
+use mortar_types::fop::{Link, Rename, Statfs, StatfsReply, Write, setattr_valid};
 use mortar_types::open_flags::O_APPEND;
-use mortar_types::{Context, Errno, Gfid, Outcome, Reply, Request, Value, keys};
+use mortar_types::{Context, Errno, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
 use tokio::time::Instant;
 
 use super::counting::entry;
 use super::{Meter, Quota};
+use crate::store::fops::new_entry::new_group;
 use crate::tree::resolve;
 
 /// The flag of FALLOCATE.
@@ -37,7 +38,7 @@ impl Quota {
     /// EDQUOT. EXDEV for a directory that cannot be moved into a limit, so that `mv` copies it.
     pub(crate) async fn admit(&self, ctx: &Context, request: &Request) -> Result<Option<Admitted>, Errno> {
         let meter = (request.effect().is_change() && !ctx.is_internal()).then(|| self.meter.load_full()).flatten();
-        let Some((demand, meter)) = meter.and_then(|meter| Some((meter.demand(request)?, meter))) else {
+        let Some((demand, meter)) = meter.and_then(|meter| Some((meter.demand(ctx, request)?, meter))) else {
             return Ok(None);
         };
         let admission = meter.admit(&demand).await?;
@@ -48,11 +49,10 @@ impl Quota {
     pub(crate) fn with_limits(&self, request: &Statfs, mut reply: StatfsReply) -> StatfsReply {
         let (Some(meter), Some(xdata)) = (self.meter.load_full(), &request.xdata) else { return reply };
         let (subject, deems) = (xdata.get_gfid(keys::LIMITED_SPACE), xdata.contains(keys::DEEM_STATFS));
-        let Some(subject) =
-            subject.filter(|gfid| !gfid.is_root()).or((deems || subject.is_some()).then_some(request.gfid))
-        else {
+        if subject.is_none() && !deems {
             return reply;
-        };
+        }
+        let subject = subject.filter(|gfid| !gfid.is_root()).unwrap_or(request.gfid);
         let directory = meter.places(subject).first().copied().unwrap_or(subject);
         let accounts = meter.accounts.lock();
         // A client that is held to a folder has that as its root.
@@ -124,7 +124,7 @@ impl Meter {
     }
 
     /// What a request would add. `None` if it will fail anyway, or if the mount learns nothing from its reply.
-    fn demand(&self, request: &Request) -> Option<Demand> {
+    fn demand(&self, ctx: &Context, request: &Request) -> Option<Demand> {
         let (sets, has_limits) = {
             let accounts = self.accounts.lock();
             (accounts.terms().sets, !accounts.terms().limits.is_empty())
@@ -141,12 +141,12 @@ impl Meter {
             // The other sets get a directory after the one that checks the parent's layout.
             Request::Mkdir(r) if is_step || sets > 1 && !has(keys::PREOP_PARENT_KEY) => in_directory(r.parent),
             Request::Mkdir(r) => self.new_name(r.parent, &r.name, Tally::DIRECTORY)?,
-            Request::Create(r) => self.new_name(r.parent, &r.name, Tally::file(0))?,
-            Request::Mknod(r) => self.new_name(r.parent, &r.name, Tally::file(0))?,
+            Request::Create(r) => self.new_file(ctx, r.parent, &r.name, 0)?,
+            Request::Mknod(r) => self.new_file(ctx, r.parent, &r.name, 0)?,
             Request::Symlink(r) => self.new_name(r.parent, &r.name, Tally::file(0))?,
-            Request::Put(r) => {
-                self.new_name(r.parent, &r.name, Tally::file(r.offset.checked_add(r.data.len() as u64)?))?
-            }
+            Request::Put(r) => self.new_file(ctx, r.parent, &r.name, r.offset.checked_add(r.data.len() as u64)?)?,
+            Request::Setattr(r) => self.hand_over(r.gfid, &r.stat, r.valid)?,
+            Request::Fsetattr(r) => self.hand_over(self.file_of(r.gfid, r.fd)?, &r.stat, r.valid)?,
             Request::Link(r) => self.link(r, is_step)?,
             Request::Rename(r) => self.rename(r)?,
             Request::Unlink(r) => in_directory(r.parent),
@@ -182,14 +182,38 @@ impl Meter {
 
     fn new_name(&self, parent: Gfid, name: &Bytes, gain: Tally) -> Option<Demand> {
         // A link file gives way.
-        let is_free = matches!(self.entry_at(parent, name)?, Entry::Nothing | Entry::File(Tally::NOTHING));
+        let is_free = matches!(self.entry_at(parent, name)?, Entry::Nothing | Entry::File(Tally::NOTHING, _));
         Some(Demand { places: vec![parent], gain: if is_free { gain } else { Tally::NOTHING }, ..Demand::default() })
+    }
+
+    /// With its owner, because a mount predicts the writes to a file from the reply that has made it.
+    fn new_file(&self, ctx: &Context, parent: Gfid, name: &Bytes, length: u64) -> Option<Demand> {
+        let directory = self.tree.parent(parent).ok()?.loc().stat().ok()?;
+        let owner = Owner { uid: ctx.uid, gid: new_group(ctx, &directory) };
+        Some(Demand { owner: Some(owner), ..self.new_name(parent, name, Tally::file(length))? })
     }
 
     fn link(&self, request: &Link, is_move: bool) -> Option<Demand> {
         let gain = self.file(&self.tree.inodes.get(request.gfid)).worth;
-        let new = self.new_name(request.new_parent, &request.new_name, gain)?;
-        Some(Demand { origins: self.places(request.gfid), is_move, ..new })
+        let (Demand { places: origins, owner, .. }, new) =
+            (self.growth(request.gfid, 0), self.new_name(request.new_parent, &request.new_name, gain)?);
+        Some(Demand { origins, is_move, owner, ..new })
+    }
+
+    /// `None` unless the attributes give a file another owner.
+    fn hand_over(&self, gfid: Gfid, wanted: &Iatt, valid: i32) -> Option<Demand> {
+        let is_given = |bit| valid & bit != 0;
+        let now = is_given(setattr_valid::UID | setattr_valid::GID).then(|| self.growth(gfid, 0))?;
+        let former = now.owner?;
+        let uid = if is_given(setattr_valid::UID) { wanted.uid } else { former.uid };
+        let gid = if is_given(setattr_valid::GID) { wanted.gid } else { former.gid };
+        let gain = self.file(&self.tree.inodes.get(gfid)).worth;
+        (Owner { uid, gid } != former).then_some(Demand {
+            gain,
+            owner: Some(Owner { uid, gid }),
+            former_owner: Some(former),
+            ..now
+        })
     }
 
     fn rename(&self, request: &Rename) -> Option<Demand> {
@@ -199,7 +223,7 @@ impl Meter {
         let gain = match moved {
             Entry::Nothing if places != origins => return None,
             Entry::Nothing => Tally::NOTHING,
-            Entry::File(worth) => worth,
+            Entry::File(worth, _) => worth,
             Entry::Directory { gfid, .. } => self.accounts.lock().ledger.total(gfid).unwrap_or(Tally::DIRECTORY),
         };
         let is_of_directory = matches!(moved, Entry::Directory { .. });
@@ -221,7 +245,12 @@ impl Meter {
         let file = self.file(&inode);
         // A link file takes the writes to a file that is moving here.
         let gain = if file.worth == Tally::NOTHING { Tally::NOTHING } else { Tally::file(length) - file.worth };
-        Demand { places: file.names.iter().map(|(parent, _)| *parent).collect(), gain, ..Demand::default() }
+        Demand {
+            places: file.names.iter().map(|(parent, _)| *parent).collect(),
+            gain,
+            owner: Some(file.owner),
+            ..Demand::default()
+        }
     }
 
     /// The directories in which a file has names.

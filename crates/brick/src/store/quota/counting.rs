@@ -10,7 +10,7 @@ use parking_lot::{MappedMutexGuard, MutexGuard};
 use rustix::fs::Stat;
 
 use super::{Meter, Quota};
-use crate::tree::counted_file::{CountedFile, Place, worth};
+use crate::tree::counted_file::{CountedFile, Place, owner, worth};
 use crate::tree::inode::Inode;
 use crate::tree::resolve::{Parent, gfid_of, is_dir};
 
@@ -32,7 +32,7 @@ pub(crate) struct NamesCounted<'a> {
     recording: Recording,
 }
 
-/// A change that may give a file another size, or make it a link file or a plain one.
+/// A change that may give a file another size or owner, or make it a link file or a plain one.
 #[must_use]
 pub(crate) struct SizeCounted {
     inode: Arc<Inode>,
@@ -77,7 +77,7 @@ impl Quota {
         Some(NamesCounted { name, origin, coming, recording })
     }
 
-    /// The step before a change of a file's size, mode or xattrs.
+    /// The step before a change of a file's size, owner, mode or xattrs.
     pub(crate) fn size(&self, ctx: &Context, gfid: Gfid) -> Option<SizeCounted> {
         let (recording, inode) = (self.recording(ctx)?, self.tree.inodes.get(gfid));
         drop(recording.meter.file(&inode));
@@ -121,7 +121,7 @@ impl Meter {
 /// What the inode at `loc` counts. A directory without a gfid counts once a lookup has given it one.
 pub(super) fn entry(loc: Loc<'_>, stat: &Stat) -> Entry {
     if !is_dir(stat) {
-        return Entry::File(worth(loc, stat));
+        return Entry::File(worth(loc, stat), owner(stat));
     }
     gfid_of(loc).ok().flatten().map_or(Entry::Nothing, |gfid| Entry::Directory { gfid, number: stat.st_ino })
 }
@@ -140,7 +140,7 @@ impl Recording {
             Some(at) => _ = file.names.swap_remove(at),
             None => file.unknown_names = file.unknown_names.saturating_sub(1),
         }
-        self.record(place, Entry::File(file.worth), Entry::Nothing, false);
+        self.record(place, file.entry(), Entry::Nothing, false);
     }
 
     fn add_file(&self, named: &Named<'_>, inode: &Inode) {
@@ -155,18 +155,19 @@ impl Recording {
         }
         self.resize(&mut file, named.loc, &stat);
         file.names.push(named.place);
-        self.record(named.place, Entry::Nothing, Entry::File(file.worth), false);
+        self.record(named.place, Entry::Nothing, file.entry(), false);
     }
 
     /// `stat` must have been read while `file` was locked.
     fn resize(&self, file: &mut CountedFile, loc: Loc<'_>, stat: &Stat) {
-        let now = worth(loc, stat);
-        let was = std::mem::replace(&mut file.worth, now);
+        let was = file.entry();
+        (file.worth, file.owner) = (worth(loc, stat), owner(stat));
+        let now = file.entry();
         if was == now {
             return;
         }
         for place in &file.names {
-            self.record(*place, Entry::File(was), Entry::File(now), false);
+            self.record(*place, was, now, false);
         }
         if file.unknown_names > 0 {
             cov_mark::hit!(file_with_unnoted_names_is_counted_again);

@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mortar_api::quota::{FillingFolder, LimitId, QuotaAnswer, QuotaQuestion, SeenFolder, Share, Unit};
+use mortar_api::quota::{FillingFolder, LimitId, QuotaAnswer, QuotaQuestion, SeenFolder, Share, Subject, Unit};
 use mortar_logic::quota::{folder_gfid, folder_id};
 use mortar_sys::at::OpenFlags;
 use mortar_sys::{Loc, Result, at, file};
@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use uuid::Uuid;
 
 use super::{Meter, Quota};
 use crate::tree::Tree;
@@ -67,39 +66,42 @@ impl Quota {
     /// A sentence for the daemon.
     pub(crate) async fn answer(&self, question: QuotaQuestion) -> std::result::Result<QuotaAnswer, String> {
         let meter = self.meter.load_full().ok_or("quota is off on this brick")?;
-        let on_disk = |answer: Box<dyn FnOnce(&Meter) -> Result<QuotaAnswer> + Send>| {
-            let meter = Arc::clone(&meter);
-            tokio::task::spawn_blocking(move || answer(&meter))
-        };
-        let answered = match question {
-            QuotaQuestion::Wanted => return Ok(meter.wanted().await),
-            // The layers above have done that.
-            QuotaQuestion::Flush => return Ok(QuotaAnswer::Done),
-            QuotaQuestion::Count { limits } => {
-                let accounts = meter.with(|accounts| limits.iter().map(|id| accounts.count(*id)).collect());
-                return Ok(QuotaAnswer::Collected { accounts, highest: 0 });
-            }
-            QuotaQuestion::Tell { use_of_others } => on_disk(Box::new(move |meter| {
-                meter.with(|accounts| use_of_others.iter().for_each(|(id, used)| accounts.hear_of_others(*id, *used)));
-                // Files that have moved away have changed the use at which a share ends.
-                meter.store().map(|()| QuotaAnswer::Done)
-            })),
-            QuotaQuestion::Largest { folder, count } => {
-                let largest = meter.accounts.lock().ledger.largest(folder_gfid(folder), count);
-                return Ok(QuotaAnswer::Largest { folders: largest.into_iter().map(folder_id).collect() });
-            }
-            QuotaQuestion::Find { path } => on_disk(Box::new(move |meter| Ok(meter.find(&path)))),
-            QuotaQuestion::Look { folders } => on_disk(Box::new(|meter| {
-                Ok(QuotaAnswer::Seen { folders: folders.into_iter().map(|folder| meter.see(folder)).collect() })
-            })),
-            QuotaQuestion::Collect { ballot, limits } => on_disk(Box::new(move |meter| meter.collect(ballot, &limits))),
-            QuotaQuestion::Grant { ballot, shares } => on_disk(Box::new(move |meter| meter.grant(ballot, &shares))),
-        };
-        answered.await.unwrap_or(Err(Errno::EIO)).map_err(|errno| format!("cannot store the shares of limits: {errno}"))
+        if question == QuotaQuestion::Wanted {
+            return Ok(meter.wanted().await);
+        }
+        let answered = tokio::task::spawn_blocking(move || meter.answer(question)).await;
+        answered.unwrap_or(Err(Errno::EIO)).map_err(|errno| format!("cannot store the shares of limits: {errno}"))
     }
 }
 
 impl Meter {
+    /// May wait for the disk.
+    fn answer(&self, question: QuotaQuestion) -> Result<QuotaAnswer> {
+        Ok(match question {
+            // The callers see to these.
+            QuotaQuestion::Wanted | QuotaQuestion::Flush => QuotaAnswer::Done,
+            QuotaQuestion::Find { path } => self.find(&path),
+            QuotaQuestion::Look { subjects } => {
+                QuotaAnswer::Seen { folders: subjects.into_iter().map(|subject| self.see(subject)).collect() }
+            }
+            QuotaQuestion::Largest { folder, count } => {
+                let largest = self.accounts.lock().ledger.largest(folder_gfid(folder), count);
+                QuotaAnswer::Largest { folders: largest.into_iter().map(folder_id).collect() }
+            }
+            QuotaQuestion::Collect { ballot, limits } => self.collect(ballot, &limits)?,
+            QuotaQuestion::Grant { ballot, shares } => self.grant(ballot, &shares)?,
+            QuotaQuestion::Count { limits } => {
+                let accounts = self.with(|accounts| limits.iter().map(|id| accounts.count(*id)).collect());
+                QuotaAnswer::Collected { accounts, highest: 0 }
+            }
+            QuotaQuestion::Tell { use_of_others } => {
+                self.with(|accounts| use_of_others.iter().for_each(|(id, used)| accounts.hear_of_others(*id, *used)));
+                // Files that have moved away have changed the use at which a share ends.
+                self.store().map(|()| QuotaAnswer::Done)?
+            }
+        })
+    }
+
     async fn wanted(self: &Arc<Self>) -> QuotaAnswer {
         let now = Instant::now();
         *self.rounds.asked.lock() = now;
@@ -126,7 +128,7 @@ impl Meter {
             *finding = Some(tokio::task::spawn_blocking(move || {
                 let filling = meter.accounts.lock().filling(FILLING_MAX);
                 let with_path = |(limit, used): (LimitId, _)| {
-                    Some(FillingFolder { limit, path: meter.see(limit.folder)?.path, used })
+                    Some(FillingFolder { limit, path: meter.see(limit.subject)?.path, used })
                 };
                 let filling = filling.into_iter().filter_map(with_path).collect();
                 *meter.rounds.filling.lock() = filling;
@@ -180,15 +182,19 @@ impl Meter {
         }
     }
 
-    fn see(&self, folder: Uuid) -> Option<SeenFolder> {
-        let gfid = folder_gfid(folder);
-        let fd = self.tree.open_dir(gfid).ok()?;
-        let path = self.tree.notes().paths_of(gfid, Loc::Fd(fd.as_fd())).ok()?.pop()?;
+    fn path_of(&self, folder: Gfid) -> Option<String> {
+        let fd = self.tree.open_dir(folder).ok()?;
+        let path = self.tree.notes().paths_of(folder, Loc::Fd(fd.as_fd())).ok()?.pop()?;
+        Some(String::from_utf8_lossy(&path).into_owned())
+    }
+
+    fn see(&self, subject: Subject) -> Option<SeenFolder> {
+        let path = if let Subject::Folder(id) = subject { self.path_of(folder_gfid(id))? } else { subject.to_string() };
         let accounts = self.accounts.lock();
-        let total = accounts.ledger.total(gfid);
-        let hard = |unit| Some((unit, accounts.terms().limits.get(&LimitId { folder, unit })?.hard));
+        let total = accounts.ledger.total_of(subject);
+        let hard = |unit| Some((unit, accounts.terms().limits.get(&LimitId { subject, unit })?.hard));
         Some(SeenFolder {
-            path: String::from_utf8_lossy(&path).into_owned(),
+            path,
             used: total.unwrap_or_default().used(),
             is_counted: total.is_some_and(|total| total.is_counted()),
             limits: [Unit::Bytes, Unit::Objects].into_iter().filter_map(hard).collect(),

@@ -106,9 +106,9 @@ impl Forecast {
         let limits = outcome.as_ref().map_or(Notice::Unlimited, |reply| Notice::of(reply.xdata()));
         self.has_limits |= limits != Notice::Unlimited;
         if matches!(limits, Notice::Near | Notice::Crossed) {
-            cov_mark::hit!(change_near_a_limit_predicts_nothing);
             return;
         }
+        self.limits_owners |= limits.may_limit_owners();
         match (lesson, outcome) {
             (Lesson::Made { parent, name, caller, asked, gfid }, Ok(reply)) => {
                 let (stat, directory) = match reply {
