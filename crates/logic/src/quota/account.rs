@@ -158,12 +158,13 @@ impl Account {
             return Fit::Fits;
         }
         let elsewhere = i128::from(self.others.room_of_others);
-        let is_last = self.unit == Unit::Bytes && room > i128::from(self.bounds.hard / 100);
+        // Only a set that holds all that is left, so that no other one takes its change for the last, too.
+        let is_last = self.unit == Unit::Bytes && room == self.left(total) && room > i128::from(self.bounds.hard / 100);
         let reach = if is_last { LAST_BYTES_OVER } else { 0 };
         match heard {
             Heard::Nothing => Fit::NeedsRound,
             Heard::Round if self.is_in_round || elsewhere > 0 && need <= room + elsewhere => Fit::NeedsRound,
-            _ if elsewhere == 0 && need <= room + reach => Fit::Fits,
+            _ if need <= room + reach => Fit::Fits,
             _ if has_grace && need <= self.left(total) + grace(self.unit) => Fit::Fits,
             _ => Fit::Exceeds,
         }

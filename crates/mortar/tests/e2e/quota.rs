@@ -159,11 +159,12 @@ fn growth_and_outages() -> Result<()> {
     says(kolab, "ls /mnt/v/few | wc -l", "29")?;
 
     cluster::mount_at(&lab, "kolab", "/mnt/w")?;
+    kolab.ok("cd /mnt/v/small && touch {a..p}. && sync . *")?;
     for host in ["gfs3", "gfs4"] {
         lab.host(host).cut_power()?;
     }
     eventually(|| says(gfs1, "gluster volume quota imap0 list", "its files are not counted"))?;
-    // Only names of the first set can be made.
+    // Only the files of the first set can be reached.
     let append = "(head -c 20M /dev/zero >> $name) 2>&1";
     says(kolab, &format!("cd /mnt/v/small && for name in {{a..p}}.; do {append}; done; true"), "Disk quota exceeded")?;
     for host in ["gfs3", "gfs4"] {
