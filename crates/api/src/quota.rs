@@ -143,7 +143,7 @@ operation!(ListLimits, "volume/quota/list" -> LimitList);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitList {
     pub limits: Vec<ListedLimit>,
-    /// Why figures may be too low, and which of the paths have no limit.
+    /// Why figures may be too low, and which folders are missing.
     pub warnings: Vec<String>,
 }
 
@@ -151,10 +151,16 @@ pub struct LimitList {
 pub struct ListedLimit {
     /// For a user or group: the text of its [`Subject`].
     pub path: String,
+    /// `None` for a path that was asked for and has no limit.
+    pub bounds: Option<ListedBounds>,
+    pub used: FolderUse,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedBounds {
     pub hard: u64,
     pub soft_percent: u8,
     pub soft: u64,
-    pub used: FolderUse,
 }
 
 /// The size of a folder, and of the largest folders in it.

@@ -1,21 +1,29 @@
 //! Limits and sizes of folders, in all three outputs.
 
-use mortar_api::quota::{ChangeQuota, FolderSize, LimitList, ListLimits, ListedLimit, QuotaAction, Sizes, Unit};
+use mortar_api::quota::{
+    ChangeQuota, FolderSize, LimitList, ListLimits, ListedBounds, ListedLimit, QuotaAction, Sizes, Unit,
+};
 use mortar_logic::terminal_text::visible;
 use mortar_logic::values::size;
 
 use super::table::{row, table};
 use super::xml_element::{Element, leaf, node};
 
+/// A field of a folder without a limit.
+const NONE: &str = "N/A";
+
 const BYTES_HEAD: &str = "                  Path                   Hard-limit  Soft-limit      Used  Available  \
                           Soft-limit exceeded? Hard-limit exceeded?";
 const OBJECTS_HEAD: &str = "                  Path                   Hard-limit   Soft-limit      Files       Dirs     \
                             Available  Soft-limit exceeded? Hard-limit exceeded?";
 
-/// What is left, and whether the soft and the hard limit are exceeded.
-fn standing(limit: &ListedLimit, unit: Unit) -> (u64, &'static str, &'static str) {
-    let (used, word) = (limit.used.of(unit), |is| if is { "Yes" } else { "No" });
-    (limit.hard.saturating_sub(used), word(used >= limit.hard || used > limit.soft), word(used >= limit.hard))
+/// The fields that a limit has in GlusterFS's outputs: the hard limit, the percentage, the soft limit, what is left, and
+/// whether each of the two is exceeded. `shown` prints an amount.
+fn fields(limit: &ListedLimit, unit: Unit, shown: fn(u64) -> String) -> [String; 6] {
+    let Some(ListedBounds { hard, soft_percent, soft }) = limit.bounds else { return [NONE; 6].map(str::to_owned) };
+    let (used, word) = (limit.used.of(unit), |is| if is { "Yes" } else { "No" }.to_owned());
+    let left = shown(hard.saturating_sub(used));
+    [shown(hard), format!("{soft_percent}%"), shown(soft), left, word(used >= hard || used > soft), word(used >= hard)]
 }
 
 /// A size as GlusterFS prints it: `0Bytes`, `20.0MB`.
@@ -27,21 +35,23 @@ fn gluster_size(bytes: u64) -> String {
     }
 }
 
+fn number(number: u64) -> String {
+    number.to_string()
+}
+
 pub(super) fn gluster_list(request: &ListLimits, list: &LimitList) -> String {
     if list.limits.is_empty() {
         return format!("quota: No quota configured on volume {}\n", request.volume);
     }
     let line = |limit: &ListedLimit| {
-        let (ListedLimit { hard, soft_percent, soft, used, .. }, path) = (limit, visible(&limit.path));
-        let (left, beyond_soft, beyond_hard) = standing(limit, request.unit);
+        let (used, path) = (limit.used, visible(&limit.path));
+        let shown = if request.unit == Unit::Bytes { gluster_size } else { number };
+        let [hard, percent, soft, left, beyond_soft, beyond_hard] = fields(limit, request.unit, shown);
+        let soft = if limit.bounds.is_some() { format!("({soft})") } else { String::new() };
         let figures = match request.unit {
-            Unit::Bytes => {
-                let [hard, soft, used, left] = [*hard, *soft, used.bytes, left].map(gluster_size);
-                format!("{hard:>7} {:>7}({soft}) {used:>8} {left:>7}", format!("{soft_percent}%"))
-            }
+            Unit::Bytes => format!("{hard:>7} {percent:>7}{soft} {:>8} {left:>7}", gluster_size(used.bytes)),
             Unit::Objects => {
-                let (files, directories) = (used.files, used.directories);
-                format!("{hard:>9} {:>9}({soft}) {files:>10} {directories:>9} {left:>11}", format!("{soft_percent}%"))
+                format!("{hard:>9} {percent:>9}{soft} {:>10} {:>9} {left:>11}", used.files, used.directories)
             }
         };
         format!("{path:<40} {figures} {beyond_soft:>15} {beyond_hard:>20}\n")
@@ -52,12 +62,12 @@ pub(super) fn gluster_list(request: &ListLimits, list: &LimitList) -> String {
 
 pub(super) fn xml_list(unit: Unit, list: &LimitList) -> Element {
     let element = |limit: &ListedLimit| {
-        let (left, beyond_soft, beyond_hard) = standing(limit, unit);
+        let [hard, percent, soft, left, beyond_soft, beyond_hard] = fields(limit, unit, number);
         let mut fields = vec![
             leaf("path", &limit.path),
-            leaf("hard_limit", limit.hard),
-            leaf("soft_limit_percent", format!("{}%", limit.soft_percent)),
-            leaf("soft_limit_value", limit.soft),
+            leaf("hard_limit", hard),
+            leaf("soft_limit_percent", percent),
+            leaf("soft_limit_value", soft),
         ];
         fields.extend(match unit {
             Unit::Bytes => vec![leaf("used_space", limit.used.bytes), leaf("avail_space", left)],
@@ -91,8 +101,12 @@ pub(super) fn plain_list(request: &ListLimits, list: &LimitList) -> String {
     }
     let mut rows = vec![row(&[if *of_owners { "OWNER" } else { "FOLDER" }, "USED", "SOFT", "HARD", "USE"])];
     rows.extend(list.limits.iter().map(|limit| {
-        let [used, soft, hard] = [limit.used.of(*unit), limit.soft, limit.hard].map(|it| amount(it, *unit));
-        let share = u128::from(limit.used.of(*unit)) * 100 / u128::from(limit.hard.max(1));
+        let used = limit.used.of(*unit);
+        let Some(ListedBounds { hard, soft, .. }) = limit.bounds else {
+            return row(&[&limit.path, &amount(used, *unit), "-", "-", "-"]);
+        };
+        let share = u128::from(used) * 100 / u128::from(hard.max(1));
+        let [used, soft, hard] = [used, soft, hard].map(|it| amount(it, *unit));
         row(&[&limit.path, &used, &soft, &hard, &format!("{share}%")])
     }));
     table(&rows)

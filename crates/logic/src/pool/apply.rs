@@ -327,12 +327,10 @@ fn reset_options(state: &mut PoolConfig, name: &str, key: Option<&str>, force: b
     let volume = volume_mut(state, name)?;
     let known = known.transpose()?;
     let was: Vec<(String, String)> = volume.options.clone();
-    // As in GlusterFS, a reset of all options spares one that `quota enable` has set.
-    let spared = (known.is_none() && volume.has_quota()).then_some(quota::DEEM_STATFS);
     let mut protected = false;
     let mut dropped = false;
     volume.options.retain(|(set, _)| {
-        if known.is_some_and(|known| known != set) || spared == Some(set) {
+        if known.is_some_and(|known| known != set) {
             return true;
         }
         let keep = options::find(set).is_some_and(|option| option.never_reset() || (option.needs_force() && !force));
@@ -346,7 +344,8 @@ fn reset_options(state: &mut PoolConfig, name: &str, key: Option<&str>, force: b
     {
         return Err(Refusal::Protected(known.to_owned()));
     }
-    for (key, value) in create::defaults_after_reset() {
+    let of_quota = volume.has_quota().then_some(&(quota::DEEM_STATFS, "on"));
+    for (key, value) in create::defaults_after_reset().iter().chain(of_quota) {
         if known.is_none_or(|known| known == *key) {
             volume.put(key, value);
         }

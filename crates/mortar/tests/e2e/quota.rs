@@ -123,6 +123,7 @@ fn commands() -> Result<()> {
     says(gfs1, "gluster volume quota imap0 limit-usage /moved 10MB", "holds 15.0 MiB already")?;
     says(kolab, "! (echo more >> /mnt/v/moved/file)", "Disk quota exceeded")?;
     quota(&lab, "remove /moved")?;
+    says(gfs1, "gluster volume quota imap0 list /moved | xargs", "/moved N/A N/A 15.0MB N/A N/A N/A")?;
     kolab.ok("echo more >> /mnt/v/moved/file")?;
     quota(&lab, "disable")?;
     refuses("list", "Quota is disabled, please enable quota")

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use axum::Router;
 use mortar_api::quota::{
-    ChangeQuota, GetSizes, LimitId, LimitList, ListLimits, ListedLimit, QuotaAction, Sizes, Subject, Target, Unit,
+    ChangeQuota, GetSizes, LimitId, LimitList, ListLimits, ListedBounds, ListedLimit, QuotaAction, Sizes, Subject,
+    Target, Unit,
 };
 use mortar_api::volume::Changed;
 use mortar_api::{Error, ErrorKind};
@@ -194,41 +195,39 @@ async fn limit_of(node: &Node, volume: &Volume, target: &Target, unit: Unit) -> 
 
 async fn list(node: &Node, request: &ListLimits) -> Result<LimitList, Error> {
     let volume = started(node, &request.volume, true).await?;
-    let (mut limits, mut warnings): (Vec<&Limit>, _) = (Vec::new(), Vec::new());
+    let (mut rows, mut warnings): (Vec<(Subject, String, Option<&Limit>)>, _) = (Vec::new(), Vec::new());
+    let of_unit = || volume.limits.iter().filter(|limit| limit.id.unit == request.unit);
     if request.paths.is_empty() {
-        let is_asked =
-            |id: LimitId| id.unit == request.unit && matches!(id.subject, Subject::Folder(_)) != request.of_owners;
-        limits.extend(volume.limits.iter().filter(|limit| is_asked(limit.id)));
+        let asked = of_unit().filter(|limit| matches!(limit.id.subject, Subject::Folder(_)) != request.of_owners);
+        rows.extend(asked.map(|limit| (limit.id.subject, limit.path.clone(), Some(limit))));
     }
     for path in &request.paths {
-        match limit_of(node, &volume, &Target::Path(path.clone()), request.unit).await {
-            Ok(id) => limits.extend(volume.limits.iter().find(|limit| limit.id == id)),
+        let path = normal(path)?;
+        match find(node, &volume, &path).await.map(Subject::Folder) {
+            Ok(subject) => rows.push((subject, path, of_unit().find(|limit| limit.id.subject == subject))),
             Err(error) if request.paths.len() == 1 => return Err(error),
             Err(error) => warnings.push(error.message),
         }
     }
-    let survey = Survey::of(node, &volume, &limits.iter().map(|limit| limit.id.subject).collect::<Vec<_>>()).await;
-    warnings.extend(survey.doubts(&volume, limits.len()));
-    let mut listed = Vec::new();
-    for (at, limit) in limits.into_iter().enumerate() {
-        let (bounds, soft_percent) = (volume.bounds(limit), volume.soft_percent(limit));
-        match survey.path(at).or_else(|| survey.silent(&volume).map(|_| &limit.path[..])).map(str::to_owned) {
+    let survey = Survey::of(node, &volume, &rows.iter().map(|(subject, ..)| *subject).collect::<Vec<_>>()).await;
+    warnings.extend(survey.doubts(&volume, rows.len()));
+    let bounds = |limit: &Limit| ListedBounds {
+        hard: limit.hard,
+        soft_percent: volume.soft_percent(limit),
+        soft: volume.bounds(limit).soft,
+    };
+    let mut limits = Vec::new();
+    for (at, (_, former_path, limit)) in rows.into_iter().enumerate() {
+        match survey.path(at).or_else(|| survey.silent(&volume).map(|_| &former_path[..])) {
             Some(path) => {
-                listed.push(ListedLimit {
-                    path,
-                    hard: bounds.hard,
-                    soft_percent,
-                    soft: bounds.soft,
-                    used: survey.used(at),
-                });
+                limits.push(ListedLimit { path: path.to_owned(), bounds: limit.map(bounds), used: survey.used(at) })
             }
             None => {
-                warnings
-                    .push(format!("The folder {} was removed. Remove its limit, too, or set it again.", limit.path));
+                warnings.push(format!("The folder {former_path} was removed. Remove its limit, too, or set it again."))
             }
         }
     }
-    Ok(LimitList { limits: listed, warnings })
+    Ok(LimitList { limits, warnings })
 }
 
 async fn sizes(node: &Node, request: &GetSizes) -> Result<Sizes, Error> {
