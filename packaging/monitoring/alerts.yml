@@ -52,6 +52,11 @@ groups:
         annotations:
           summary: 'The file system of a brick has no inodes left, or few.'
           description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain inodes-full'
+      - alert: MortarFolderFilling
+        expr: max without (instance, job) (mortar_finding{code="folder-filling"}) > 0
+        annotations:
+          summary: 'A folder, user or group is beyond the soft limit of its quota.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain folder-filling'
       - alert: MortarDiskReadOnly
         expr: max without (instance, job) (mortar_finding{code="disk-read-only"}) > 0
         annotations:
