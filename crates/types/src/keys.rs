@@ -219,7 +219,8 @@ pub const ANSWERED: &str = "mortar.answered";
 pub const USED_SPARE_ROOM: &str = ANSWERED;
 /// On a change that a brick has refused with EDQUOT: another copy has made it, so this one may exceed a limit a little.
 pub const FOLLOWS: &str = "mortar.follows";
-/// On LINK and MKDIR: it is the first step of a rename, so it adds nothing to the limits above both names.
+/// On LINK and MKDIR: it is the first step of a rename, so it adds nothing to the limits above both names. On RENAME: it
+/// takes a directory's rename back, which no limit refuses.
 pub const RENAMES: &str = "mortar.renames";
 /// In the reply to a change: how the limits above it stand (`mortar_logic::quota::Notice`).
 pub const LIMITED: &str = "mortar.limited";

@@ -9,9 +9,9 @@ use mortar_api::quota::{FolderUse, LimitId, QuotaAnswer, QuotaQuestion, Unit};
 use mortar_brick::store::StoreOptions;
 use mortar_logic::quota::{self, Bounds, QuotaTerms};
 use mortar_testkit::wait;
-use mortar_types::fop::{Mknod, Rmdir, Setattr, Truncate, setattr_valid};
-use mortar_types::keys::{INTERNAL_FOP, XATTR_DHT_LINKTO};
-use mortar_types::{Context, Errno, Fd, Gfid, Iatt, Pid, Value};
+use mortar_types::fop::{Mknod, Rename, Rmdir, Setattr, Truncate, setattr_valid};
+use mortar_types::keys::{INTERNAL_FOP, RENAMES, XATTR_DHT_LINKTO};
+use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Pid, Value};
 
 use crate::support::{Brick, bytes, gfid_req, options};
 
@@ -112,6 +112,9 @@ fn every_limit_above_a_change_holds_and_a_full_folder_can_be_tidied() {
     assert_eq!(brick.link(outside, inner, "b").map(drop), Err(Errno::EDQUOT));
     assert_eq!(brick.rename((free, "b"), (outer, "b")), Err(Errno::EDQUOT));
     assert_eq!(brick.rename((Gfid::ROOT, "free"), (outer, "free")), Err(Errno::EDQUOT));
+    let (old_name, new_name, xdata) = (bytes("free"), bytes("free"), Some(Dict::new().with(RENAMES, Value::Int(1))));
+    brick.call(Rename { old_parent: Gfid::ROOT, new_parent: outer, old_name, new_name, xdata }).expect("it is taken back");
+    brick.rename((outer, "free"), (Gfid::ROOT, "free")).unwrap();
     brick.mkdir(inner, "third").unwrap();
     assert_eq!((brick.mkdir(inner, "fourth"), brick.mkdir(inner, "third")), (Err(Errno::EDQUOT), Err(Errno::EEXIST)));
 

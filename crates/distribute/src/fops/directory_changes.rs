@@ -383,7 +383,7 @@ async fn rename_everywhere(
             old_name: request.new_name.clone(),
             new_parent: request.old_parent,
             new_name: request.old_name.clone(),
-            xdata: None,
+            xdata: Some(Dict::new().with(keys::RENAMES, Value::Int(1))),
         };
         let done = |id| id == new_hashed || matches!(replies[id], Some(Ok(_)));
         set.broadcast(root, done, &back).await;

@@ -139,6 +139,7 @@ fn a_limit_holds_while_the_volume_doubles_and_while_servers_are_away() {
 fn growth_and_outages() -> Result<()> {
     let lab = volume(4, "replica 2 gfs1:/srv/gfs/a gfs2:/srv/gfs/a")?;
     let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
+    gfs1.ok("gluster volume set imap0 network.ping-timeout 10")?;
     kolab.ok("mkdir -p /mnt/v/large /mnt/v/small/a /mnt/v/few")?;
     for words in ["limit-usage /large 150MB", "limit-usage /small 10MB", "limit-objects /few 30"] {
         quota(&lab, words)?;

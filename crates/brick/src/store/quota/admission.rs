@@ -148,7 +148,8 @@ impl Meter {
             Request::Setattr(r) => self.hand_over(r.gfid, &r.stat, r.valid)?,
             Request::Fsetattr(r) => self.hand_over(self.file_of(r.gfid, r.fd)?, &r.stat, r.valid)?,
             Request::Link(r) => self.link(r, is_step)?,
-            Request::Rename(r) => self.rename(r)?,
+            // A directory whose rename is completed or taken back must get one name on all bricks.
+            Request::Rename(r) => self.rename(r).filter(|demand| !(is_step && demand.is_of_directory))?,
             Request::Unlink(r) => in_directory(r.parent),
             Request::Write(r) => self.write(r)?,
             Request::Truncate(r) => self.growth(r.gfid, r.offset),

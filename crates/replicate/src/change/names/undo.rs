@@ -155,7 +155,8 @@ impl Undo {
         cov_mark::hit!(move_into_itself_is_taken_back);
         let Rename { old_parent: new_parent, old_name: new_name, new_parent: old_parent, new_name: old_name, .. } =
             rename.clone();
-        let back = Rename { old_parent, new_parent, old_name, new_name, xdata: None };
+        let xdata = Some(Dict::new().with(keys::RENAMES, Value::Int(1)));
+        let back = Rename { old_parent, new_parent, old_name, new_name, xdata };
         let taken = Box::pin(self.take_back(ctx, new_parent, made, &back.into())).await;
         for id in taken.select(|_, reply| matches!(reply, Some(Ok(_)))).iter() {
             // Not a refusal: the dirty marks must stay, since the move may have replaced an empty directory there.
