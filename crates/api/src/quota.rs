@@ -208,8 +208,10 @@ pub enum QuotaQuestion {
     Look { subjects: Vec<Subject> },
     /// The largest folders in a folder.
     Largest { folder: Uuid, count: usize },
-    /// The limits for which the brick wants a round. It answers when there is one, or after a second.
+    /// The limits for which the brick wants a round. It answers when there is one, or after half a second.
     Wanted,
+    /// Only shows that the daemon lives.
+    Pulse,
     /// The first step of a round: the brick gives up its shares, unless it has seen a higher ballot.
     Collect { ballot: u64, limits: Vec<LimitId> },
     /// The second step. `None`: too little is known to share the limit.

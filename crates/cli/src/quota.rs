@@ -65,11 +65,17 @@ fn absolute(path: &str) -> Result<String, String> {
 
 fn amount(word: &str, unit: Unit) -> Result<u64, String> {
     let (amount, example) = match unit {
-        Unit::Bytes => (byte_size(word).map(|bytes| bytes as u64), "a size such as 500MB or 1.5GB, in units of 1024"),
+        Unit::Bytes => (size(word).map(|bytes| bytes as u64), "a size such as 500MB or 1.5GB, in units of 1024"),
         Unit::Objects => (word.parse().ok(), "a number of files and directories"),
     };
     let fits = |amount: &u64| (1..=i64::MAX.unsigned_abs()).contains(amount);
     amount.filter(fits).ok_or_else(|| format!("Please enter a correct value: {word} is not a limit. Give {example}."))
+}
+
+/// Also as Mortar prints sizes, and as `du -h` does.
+fn size(word: &str) -> Option<f64> {
+    let word = word.to_ascii_uppercase();
+    byte_size(&word.replace("IB", "B")).or_else(|| byte_size(&format!("{word}B")))
 }
 
 fn percent(word: &str) -> Result<u8, String> {
@@ -94,12 +100,15 @@ mod tests {
             Ok(QuotaAction::Limit { target: Target::Path("/a".to_owned()), unit, hard, soft_percent })
         };
         assert_eq!(action("limit-usage /a 1.5MB 70%"), limit(Unit::Bytes, 3 << 19, Some(70)));
+        for size in ["2MiB", "2M", "2mb"] {
+            assert_eq!(action(&format!("limit-usage /a {size}")), limit(Unit::Bytes, 2 << 20, None));
+        }
         assert_eq!(action("limit-objects /a 100"), limit(Unit::Objects, 100, None));
     }
 
     #[test]
     fn what_is_no_limit_is_refused_with_an_example() {
-        for line in ["/a 10G", "/a 0", "/a -1", "/a 9000PB", "/a many"] {
+        for line in ["/a 10X", "/a 0", "/a -1", "/a 9000PB", "/a many"] {
             assert!(action(&format!("limit-usage {line}")).unwrap_err().contains("such as 500MB"), "{line}");
         }
         assert!(action("limit-objects /a 1KB").unwrap_err().contains("a number of files"));

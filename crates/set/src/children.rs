@@ -45,6 +45,8 @@ pub struct Children {
     pub arbiters: Option<ChildSet>,
     /// The layer's name, which is also the domain of its locks.
     pub layer: String,
+    /// A child has told of a limit of quota.
+    pub has_limits: AtomicBool,
 }
 
 /// The generation of the children at some moment, if all were up.
@@ -98,8 +100,8 @@ impl Children {
             all.select(|id, _| id.0 >= first)
         });
         let up = RwLock::new(all.select(|_, child| child.heard_of.load(Ordering::Acquire)));
-        let (power_cut, revoked_at) = Default::default();
-        Self { all, up, generation: AtomicU64::new(1), power_cut, revoked_at, quorum, arbiters, layer }
+        let (power_cut, revoked_at, has_limits) = Default::default();
+        Self { all, up, generation: AtomicU64::new(1), power_cut, revoked_at, quorum, arbiters, layer, has_limits }
     }
 
     #[expect(clippy::len_without_is_empty, reason = "a set has at least one child")]

@@ -219,6 +219,9 @@ pub const ANSWERED: &str = "mortar.answered";
 pub const USED_SPARE_ROOM: &str = ANSWERED;
 /// On a change that a brick has refused with EDQUOT: another copy has made it, so this one may exceed a limit a little.
 pub const FOLLOWS: &str = "mortar.follows";
+/// On a change: a brick whose shares of limits may be out of date may leave the judgement to the other copies. With EDQUOT:
+/// it does.
+pub const DEFERS: &str = "mortar.defers";
 /// On LINK and MKDIR: it is the first step of a rename, so it adds nothing to the limits above both names. On RENAME: it
 /// takes a directory's rename back, which no limit refuses.
 pub const RENAMES: &str = "mortar.renames";

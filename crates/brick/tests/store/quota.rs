@@ -113,9 +113,17 @@ fn every_limit_above_a_change_holds_and_a_full_folder_can_be_tidied() {
     assert_eq!(brick.rename((free, "b"), (outer, "b")), Err(Errno::EDQUOT));
     assert_eq!(brick.rename((Gfid::ROOT, "free"), (outer, "free")), Err(Errno::EDQUOT));
     let (old_name, new_name, xdata) = (bytes("free"), bytes("free"), Some(Dict::new().with(RENAMES, Value::Int(1))));
-    brick.call(Rename { old_parent: Gfid::ROOT, new_parent: outer, old_name, new_name, xdata }).expect("it is taken back");
+    brick
+        .call(Rename { old_parent: Gfid::ROOT, new_parent: outer, old_name, new_name, xdata })
+        .expect("it is taken back");
     brick.rename((outer, "free"), (Gfid::ROOT, "free")).unwrap();
     brick.mkdir(inner, "third").unwrap();
+    brick.create(free, "new", b"data").unwrap();
+    brick.rename((inner, "a"), (inner, "replaced")).unwrap();
+    brick.rename((free, "new"), (inner, "replaced")).expect("the replaced file makes room");
+    brick.unlink(inner, "replaced").unwrap();
+    let file = brick.create(inner, "a", b"").unwrap();
+    resize(&brick, file, 8 * MIB).unwrap();
     assert_eq!((brick.mkdir(inner, "fourth"), brick.mkdir(inner, "third")), (Err(Errno::EDQUOT), Err(Errno::EEXIST)));
 
     brick.write(file, Fd::ANONYMOUS, 0, b"over").unwrap();

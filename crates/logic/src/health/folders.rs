@@ -40,9 +40,9 @@ fn filling(volume: &Volume, limit: &Limit, folder: &FillingFolder) -> Option<Fin
         (Subject::User(uid), _) => ("limit-user", uid.to_string()),
         (Subject::Group(gid), _) => ("limit-group", gid.to_string()),
     };
-    let doubled = limit.hard.saturating_mul(2).to_string();
+    let doubled = limit.hard.max(used).saturating_mul(2).to_string();
     let look = (target == *path).then(|| remedy(&["mortar", "du", name, path], "what takes the room?"));
-    let raise = remedy(&["mortar", "volume", "quota", name, verb, &target, &doubled], "doubles the limit");
+    let raise = remedy(&["mortar", "volume", "quota", name, verb, &target, &doubled], "makes room for as much again");
     (used > volume.bounds(limit).soft).then(|| Finding {
         volume: Some(name.clone()),
         effect: (used >= limit.hard).then(|| "Nothing can be added to it".to_owned()),

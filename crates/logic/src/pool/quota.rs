@@ -17,6 +17,7 @@ pub const LIMITS_MAX: usize = 20_000;
 
 const QUOTA: &str = "features.quota";
 const INODE_QUOTA: &str = "features.inode-quota";
+pub(super) const SWITCHES: [&str; 2] = [QUOTA, INODE_QUOTA];
 pub(super) const DEEM_STATFS: &str = "features.quota-deem-statfs";
 const DEFAULT_SOFT_LIMIT: &str = "features.default-soft-limit";
 const SETTINGS: [&str; 4] =
@@ -102,7 +103,7 @@ pub(super) fn apply(volume: &mut Volume, change: QuotaChange) -> Result<(), Refu
         (QuotaChange::Disable, true) => {
             volume.limits.clear();
             volume.options.retain(|(key, _)| key != DEEM_STATFS && !SETTINGS.contains(&key.as_str()));
-            [QUOTA, INODE_QUOTA].iter().for_each(|key| volume.put(key, "off"));
+            SWITCHES.iter().for_each(|key| volume.put(key, "off"));
         }
         (QuotaChange::Limit { limit, gone }, true) => set_limit(volume, limit, &gone)?,
         (QuotaChange::Remove { id }, true) => volume.limits.retain(|limit| limit.id != id),

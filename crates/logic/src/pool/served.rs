@@ -129,7 +129,9 @@ pub fn judge(wanted: &[(String, String)]) -> JudgedOptions {
 
 /// One sentence for each option of the volume that Mortar refuses. GlusterFS or an earlier version may have set it.
 pub fn unserved(volume: &Volume) -> Vec<String> {
-    judge(&volume.options).refused
+    // Only `volume set` is refused for these.
+    let options = volume.options.iter().filter(|(key, _)| !super::quota::SWITCHES.contains(&key.as_str()));
+    judge(&options.cloned().collect::<Vec<_>>()).refused
 }
 
 #[cfg(test)]

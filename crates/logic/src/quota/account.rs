@@ -113,6 +113,11 @@ impl Account {
         (self.bounds, self.sets) = (bounds, sets);
     }
 
+    /// The brick may have missed a round.
+    pub(super) const fn doubt(&mut self) {
+        self.is_current = false;
+    }
+
     /// Whether the brick should ask for a round before any change needs one.
     pub(super) const fn lacks_share(&self) -> bool {
         self.sets > 1 && !self.is_current

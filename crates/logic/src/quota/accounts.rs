@@ -14,7 +14,10 @@ use super::{folder, folder_gfid};
 const UNITS: [Unit; 2] = [Unit::Bytes, Unit::Objects];
 
 /// A change gives up after this many rounds in which others took the room.
-const ROUNDS_MAX: u32 = 8;
+const ROUNDS_MAX: u32 = 100;
+
+/// Each name of a file counts its length, so with more names than this a mount's queue may not fit into what is left.
+const NAMES_FAR_MAX: usize = 2;
 
 /// The first line of the stored shares.
 const STORED_HEAD: &str = "mortar shares 1";
@@ -24,10 +27,19 @@ const STORED_HEAD: &str = "mortar shares 1";
 pub enum Asker {
     #[default]
     Client,
+    /// A client that asks other copies too, and can have this one follow them.
+    OfCopies,
     /// A mount has answered the change already.
     Answered,
     /// Another copy has made it.
     Follower,
+}
+
+impl Asker {
+    /// Whether the change counts as made already, whatever this brick says.
+    pub const fn has_grace(self) -> bool {
+        matches!(self, Self::Answered | Self::Follower)
+    }
 }
 
 /// What a change would add.
@@ -36,6 +48,8 @@ pub struct Demand {
     pub asker: Asker,
     /// The directories that gain, one for each name of the inode.
     pub places: Vec<Gfid>,
+    /// The inode has further names, whose directories are not known.
+    pub lacks_places: bool,
     pub gain: Tally,
     /// Where the inode is now, if it gets another name. An arbiter does not know what that adds.
     pub origins: Vec<Gfid>,
@@ -67,6 +81,8 @@ pub enum Denial {
     /// Ask again when [`Accounts::is_answered`], or after [`Accounts::go_on_alone`].
     Wait,
     Exceeds,
+    /// The daemon is silent, so the other copies may have given this set's share away.
+    Defers,
     /// A directory would move into a limit, and no brick knows its whole size.
     Crosses,
 }
@@ -102,14 +118,16 @@ pub struct Accounts {
     accounts: HashMap<LimitId, Account>,
     wanted: BTreeSet<LimitId>,
     limits_owners: bool,
+    is_daemon_silent: bool,
     must_recall: bool,
 }
 
 impl Accounts {
     /// `stored`: the last result of [`Self::to_store`] before the brick's start.
     pub fn new(terms: QuotaTerms, stored: &str) -> Self {
-        let (ledger, accounts, wanted) = Default::default();
-        let mut new = Self { ledger, terms: terms.clone(), accounts, wanted, limits_owners: false, must_recall: false };
+        let (ledger, accounts, wanted, limits_owners, is_daemon_silent, must_recall) = Default::default();
+        let mut new =
+            Self { ledger, terms: terms.clone(), accounts, wanted, limits_owners, is_daemon_silent, must_recall };
         new.change_terms(terms);
         let lines = stored.strip_prefix(STORED_HEAD).filter(|_| new.terms.sets > 1).unwrap_or_default().lines();
         for (id, numbers) in lines.filter_map(parse_line) {
@@ -126,6 +144,13 @@ impl Accounts {
         }
         self.limits_owners = terms.limits.keys().any(|id| folder_of(id).is_none());
         self.terms = terms;
+    }
+
+    /// Says whether the daemon has been silent for [`super::round::SILENCE`]. Rounds may have run without this brick since.
+    pub fn note_silence(&mut self, is_silent: bool) {
+        if std::mem::replace(&mut self.is_daemon_silent, is_silent) && !is_silent {
+            self.accounts.values_mut().for_each(Account::doubt);
+        }
     }
 
     pub const fn terms(&self) -> &QuotaTerms {
@@ -186,8 +211,7 @@ impl Accounts {
         if demand.is_of_directory && self.terms.sets > 1 && entered.clone().next().is_some() {
             return Err(Denial::Crosses);
         }
-        let is_blind =
-            self.terms.is_arbiter && (is_move || !demand.origins.is_empty()) && demand.asker == Asker::Client;
+        let is_blind = self.terms.is_arbiter && (is_move || !demand.origins.is_empty()) && !demand.asker.has_grace();
         if is_blind && entered.clone().any(|id| id.unit == Unit::Bytes) {
             // It follows if the copies with contents make the change.
             return Err(Denial::Exceeds);
@@ -199,8 +223,14 @@ impl Accounts {
                 None => needs.push((id, need)),
             }
         }
+        if self.is_daemon_silent && self.terms.sets > 1 && demand.asker == Asker::OfCopies && !needs.is_empty() {
+            return Err(Denial::Defers);
+        }
         self.check(&needs, demand.asker, wish)?;
-        let is_near = self.reserve(&limits, &needs) || demand.places.iter().any(|place| self.is_unknown(*place));
+        let is_near = self.reserve(&limits, &needs)
+            || demand.lacks_places
+            || demand.places.len() > NAMES_FAR_MAX && !limits.is_empty()
+            || demand.places.iter().any(|place| self.is_unknown(*place));
         let innermost = |limits: &[LimitId]| limits.iter().find_map(folder_of);
         let has_crossed = demand.is_move && innermost(&limits) != innermost(&former);
         self.must_recall |= has_crossed && demand.is_of_directory;
@@ -219,7 +249,7 @@ impl Accounts {
 
     fn check(&mut self, needs: &[(LimitId, i128)], asker: Asker, wish: &mut Wish) -> Result<(), Denial> {
         let fit = |(id, need): &(LimitId, i128)| {
-            self.accounts[id].fit(self.total(*id), *need, asker != Asker::Client, wish.heard(*id))
+            self.accounts[id].fit(self.total(*id), *need, asker.has_grace(), wish.heard(*id))
         };
         let fits: Vec<Fit> = needs.iter().map(fit).collect();
         if fits.contains(&Fit::Exceeds) {

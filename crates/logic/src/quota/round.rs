@@ -3,7 +3,14 @@
 //! The room is what the limit leaves if all sets have answered. Otherwise it is what those have returned that did, so
 //! a set that is away keeps its share.
 
+use std::time::Duration;
+
 use mortar_api::quota::{Collected, Share};
+
+/// A daemon asks each of its bricks something at least this often.
+pub const PULSE: Duration = Duration::from_millis(500);
+/// A brick that has heard nothing for this long defers to the other copies. A round that misses a copy waits that out.
+pub const SILENCE: Duration = Duration::from_millis(1500);
 
 /// One replica set, from the answers of its bricks with contents.
 struct SetAccount {

@@ -129,6 +129,27 @@ fn a_set_that_is_away_keeps_its_share_through_a_restart() {
 }
 
 #[test]
+fn a_copy_whose_daemon_is_silent_defers_and_then_needs_a_round() {
+    let mut brick = Volume::new(2, 1024 * MIB).bricks.remove(0);
+    let append = |brick: &mut Brick, asker| brick.append(MIB, asker, &mut Wish::default()).map(drop);
+    brick.accounts.note_silence(true);
+    let ends = [Asker::OfCopies, Asker::Follower, Asker::Client].map(|asker| append(&mut brick, asker));
+    assert_eq!(ends, [Err(Denial::Defers), Ok(()), Ok(())]);
+    brick.accounts.note_silence(false);
+    assert_eq!(append(&mut brick, Asker::OfCopies), Err(Denial::Wait));
+}
+
+#[test]
+fn writes_to_a_file_with_many_names_are_not_answered_early() {
+    let mut brick = Volume::new(1, 1024 * MIB).bricks.remove(0);
+    let mut is_near = |names| {
+        let demand = Demand { places: vec![Gfid::ROOT; names], ..Demand::default() };
+        brick.accounts.admit(&demand, &mut Wish::default()).unwrap().notice == Notice::Near
+    };
+    assert_eq!([is_near(2), is_near(3)], [false, true]);
+}
+
+#[test]
 fn a_file_that_moves_to_another_set_frees_no_room() {
     let mut volume = Volume::new(2, 20 * MIB);
     volume.fill(0, 0b11);

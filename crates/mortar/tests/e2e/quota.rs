@@ -29,6 +29,22 @@ for number in range(10**6):
 os.fsync(os.open(folder, os.O_RDONLY))
 "#;
 
+/// Writes to a file with 100 names until write(2) says EDQUOT. All that was acknowledged must be there.
+const MANY_NAMES: &str = r#"
+import errno, os
+fd = os.open("file", os.O_CREAT | os.O_WRONLY)
+written = sum(os.write(fd, b"x") for _ in range(100))
+for number in range(99):
+    os.link("file", f"name{number}")
+try:
+    while True:
+        written += os.write(fd, b"x" * 65536)
+except OSError as error:
+    assert error.errno == errno.EDQUOT, error
+os.fsync(fd)
+assert os.stat("name0").st_size == written > 1 << 20
+"#;
+
 fn quota(lab: &Lab, words: &str) -> Result<String> {
     lab.host("gfs1").ok(&format!("gluster --mode=script volume quota imap0 {words}"))
 }
@@ -104,6 +120,8 @@ fn commands() -> Result<()> {
     let refuses = |words: &str, why| says(gfs1, &format!("! gluster --mode=script volume quota imap0 {words}"), why);
     kolab.ok("mkdir /mnt/v/q")?;
     ensure!(quota(&lab, "list")? == "quota: No quota configured on volume imap0\n");
+    says(gfs1, "! gluster volume info imap0 2>&1 | grep 'not served' && echo served", "served")?;
+    says(gfs1, "! mortar du imap0 /mnt/v/q", "Volume imap0 has no folder /mnt/v/q")?;
     refuses("enable", "quota command failed : Quota is already enabled")?;
     refuses("limit-usage /nosuch 10MB", "path /nosuch. Reason : No such file or directory\nplease enter the path")?;
     refuses("limit-usage /q 10X", "such as 500MB")?;
@@ -182,6 +200,52 @@ fn growth_and_outages() -> Result<()> {
     fill(&lab, &["/mnt/v", "/mnt/w"], "small/a", "four")?;
     is_full(&lab, "small", 10 * MIB).context("two mounts")?;
     cluster::healed(&lab, PATIENCE)
+}
+
+#[test]
+fn a_limit_holds_while_a_brick_runs_without_its_daemon() {
+    if needs::met("a_limit_holds_while_a_brick_runs_without_its_daemon", &needs::LAB) {
+        must(without_daemon());
+    }
+}
+
+fn without_daemon() -> Result<()> {
+    let lab = volume(3, "replica 2 gfs1:/srv/gfs/a gfs2:/srv/gfs/a gfs1:/srv/gfs/b gfs3:/srv/gfs/b")?;
+    let kolab = lab.host("kolab");
+    kolab.ok("mkdir /mnt/v/q && cd /mnt/v/q && touch {a..p} && sync . *")?;
+    quota(&lab, "limit-usage /q 20MB")?;
+    let on_brick = |brick| lab.host("gfs1").ok(&format!("find /srv/gfs/{brick}/q -type f -printf '%f\\n' | head -n 1"));
+    let (first, second) = (on_brick("a")?, on_brick("b")?);
+    kolab.ok(&format!("head -c 1M /dev/zero >> /mnt/v/q/{first}"))?;
+    lab.host("gfs2").ok("kill -KILL $(cat /run/mortar/mortard.pid)")?;
+    // The second set takes the share that the first one's copy on gfs2 still believes to have.
+    for name in [second, first] {
+        says(kolab, &format!("cd /mnt/v/q && ! (head -c 30M /dev/zero >> {})", name.trim()), "Disk quota exceeded")?;
+    }
+    is_full(&lab, "q", 20 * MIB)?;
+    // Without any daemon, each set goes on with its share.
+    kolab.ok("cd /mnt/v/q && truncate -s 0 * && sync *")?;
+    for host in ["gfs1", "gfs3"] {
+        lab.host(host).ok("kill -KILL $(cat /run/mortar/mortard.pid) && sleep 2")?;
+    }
+    kolab.ok("cd /mnt/v/q && for name in *; do echo more >> $name || exit 1; done && sync *").map(drop)
+}
+
+#[test]
+fn write_reports_the_limit_for_a_file_with_many_names() {
+    if needs::met("write_reports_the_limit_for_a_file_with_many_names", &needs::LAB) {
+        must(many_names());
+    }
+}
+
+fn many_names() -> Result<()> {
+    let lab = volume(1, "replica 2 gfs1:/srv/gfs/a gfs1:/srv/gfs/b")?;
+    lab.host("kolab").ok("mkdir /mnt/v/q")?;
+    quota(&lab, "limit-usage /q 200MB")?;
+    let script = lab.dir().join("names.py");
+    std::fs::write(&script, MANY_NAMES)?;
+    lab.host("kolab").ok(&format!("cd /mnt/v/q && python3 {}", script.display()))?;
+    agreed(&lab, "q").map(drop)
 }
 
 #[test]

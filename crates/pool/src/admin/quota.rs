@@ -144,7 +144,10 @@ async fn survey_until(node: &Node, volume: &Volume, subject: Subject, is_ready: 
 /// A path without repeated or trailing slashes.
 fn normal(path: &str) -> Result<String, Error> {
     let names: Vec<&str> = path.split('/').filter(|name| !name.is_empty() && *name != ".").collect();
-    if !path.starts_with('/') || names.contains(&"..") {
+    if names.contains(&"..") {
+        return Err(Error::new(ErrorKind::Invalid, format!("Please enter absolute path: write {path} without `..`.")));
+    }
+    if !path.starts_with('/') {
         let why = format!("Please enter absolute path: {path} must begin at the volume's root, as /home/anna does.");
         return Err(Error::new(ErrorKind::Invalid, why));
     }
@@ -152,16 +155,28 @@ fn normal(path: &str) -> Result<String, Error> {
 }
 
 async fn find(node: &Node, volume: &Volume, path: &str) -> Result<Uuid, Error> {
+    find_or(node, volume, path, |why| {
+        let why = format!(
+            "Failed to get trusted.gfid attribute on path {path}. Reason : {why}\nplease enter the path relative to the volume"
+        );
+        Error::new(ErrorKind::NotFound, why).with_hint("A limit needs a folder that exists. Make it through a mount first.")
+    })
+    .await
+}
+
+/// `missing` gets the text of an errno.
+async fn find_or(
+    node: &Node,
+    volume: &Volume,
+    path: &str,
+    missing: impl FnOnce(String) -> Error,
+) -> Result<Uuid, Error> {
     survey::find(node, volume, path).await.map_err(|no| match no {
-        NoFolder::Missing(why) => Error::new(
-            ErrorKind::NotFound,
-            format!(
-                "Failed to get trusted.gfid attribute on path {path}. Reason : {why}\nplease enter the path relative to the volume"
-            ),
-        )
-        .with_hint("A limit needs a folder that exists. Make it through a mount first."),
-        NoFolder::NoAnswer => Error::new(ErrorKind::Unreachable, format!("No brick of volume {} answers.", volume.name))
-            .with_hint("See `mortar status`."),
+        NoFolder::Missing(why) => missing(why),
+        NoFolder::NoAnswer => {
+            Error::new(ErrorKind::Unreachable, format!("No brick of volume {} answers.", volume.name))
+                .with_hint("See `mortar status`.")
+        }
     })
 }
 
@@ -232,5 +247,10 @@ async fn list(node: &Node, request: &ListLimits) -> Result<LimitList, Error> {
 
 async fn sizes(node: &Node, request: &GetSizes) -> Result<Sizes, Error> {
     let (volume, path) = (started(node, &request.volume, true).await?, normal(&request.path)?);
-    Ok(survey::sizes(node, &volume, find(node, &volume, &path).await?, path).await)
+    let missing = |why| {
+        Error::new(ErrorKind::NotFound, format!("Volume {} has no folder {path}: {why}.", volume.name))
+            .with_hint("Give a folder's path from the volume's root, without the mount point.")
+    };
+    let folder = find_or(node, &volume, &path, missing).await?;
+    Ok(survey::sizes(node, &volume, folder, path).await)
 }

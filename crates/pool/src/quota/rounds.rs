@@ -4,16 +4,18 @@
 //! normally take turns. If two overlap nevertheless, bricks follow the one with the higher ballot.
 
 use std::collections::{HashMap, HashSet};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use mortar_api::quota::{Collected, LimitId, QuotaAnswer, QuotaQuestion, Share};
 use mortar_logic::pool::{Brick, Volume, VolumeState};
-use mortar_logic::quota::round;
+use mortar_logic::quota::round::{self, PULSE, SILENCE};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::{BRICK_TIMEOUT, ask_brick};
@@ -36,13 +38,37 @@ internal_operation!(RunRound, "internal/quota/round" -> Vec<String>);
 
 /// The rounds that this node runs, by the volume's id.
 #[derive(Default)]
-pub(crate) struct Rounds(Mutex<HashMap<Uuid, Arc<tokio::sync::Mutex<LastRound>>>>);
+pub(crate) struct Rounds(Mutex<HashMap<Uuid, Arc<OfVolume>>>);
+
+#[derive(Default)]
+struct OfVolume {
+    /// Locked while a round runs.
+    last: tokio::sync::Mutex<LastRound>,
+    /// The ids of the bricks that did not answer in time, in the last round that this node knows of.
+    late: Mutex<HashSet<String>>,
+}
 
 #[derive(Default)]
 struct LastRound {
     ballot: u64,
-    /// The ids of the bricks that did not answer in time.
-    late: HashSet<String>,
+    began: Option<Instant>,
+    limits: HashSet<LimitId>,
+    present: Vec<String>,
+}
+
+impl OfVolume {
+    /// Returns whether a brick is missing that was not before.
+    fn note(&self, volume: &Volume, present: &[String]) -> bool {
+        let missing = volume.bricks.iter().map(|brick| &brick.brick_id).filter(|id| !present.contains(id));
+        let (missing, mut late): (HashSet<String>, _) = (missing.cloned().collect(), self.late.lock());
+        let is_news = !missing.is_subset(&late);
+        *late = missing;
+        is_news
+    }
+
+    fn is_late(&self, brick: &Brick) -> bool {
+        self.late.lock().contains(&brick.brick_id)
+    }
 }
 
 /// What a brick has said of each limit of a round; `None` if it has not answered.
@@ -53,11 +79,21 @@ impl Rounds {
     pub(crate) async fn run(&self, node: &Node, request: &RunRound) -> Vec<String> {
         let view = node.view();
         let Some(volume) = view.state.volumes.get(&request.volume) else { return Vec::new() };
-        let last = Arc::clone(self.0.lock().entry(volume.id).or_default());
-        let mut last = last.lock().await;
-        let ballot = (last.ballot + 1).max(mortar_sys::clock::now_ms().saturating_mul(1000));
-        let (returned, highest) = collect(node, volume, &mut last, ballot, &request.limits).await;
+        let (asked, rounds) = (Instant::now(), self.of(volume));
+        let mut last = rounds.last.lock().await;
+        // That round has known the need. Another one would take the room away before the waiting changes have used it.
+        if last.began > Some(asked) && request.limits.iter().all(|id| last.limits.contains(id)) {
+            return last.present.clone();
+        }
+        let (began, ballot) = (Instant::now(), (last.ballot + 1).max(mortar_sys::clock::now_ms().saturating_mul(1000)));
+        let (returned, highest) = collect(node, volume, &rounds, ballot, &request.limits).await;
         last.ballot = highest.max(ballot);
+        let present = volume.bricks.iter().zip(&returned).filter(|(_, returned)| returned.is_some());
+        let present: Vec<String> = present.map(|(brick, _)| brick.brick_id.clone()).collect();
+        if rounds.note(volume, &present) && volume.subvolumes() > 1 && volume.layout.set_len() > 1 {
+            // The missing copy may still judge by the share that its replicas have returned.
+            tokio::time::sleep_until(began + SILENCE).await;
+        }
         let shares: Vec<_> = (0..request.limits.len()).map(|at| share(volume, &returned, at)).collect();
         let granting = volume.bricks.iter().zip(&returned).enumerate().map(|(index, (brick, returned))| {
             let set = index / volume.layout.set_len();
@@ -68,20 +104,29 @@ impl Rounds {
             tokio::time::timeout(limit, ask_brick(node, volume, brick, QuotaQuestion::Grant { ballot, shares }))
         });
         join_all(granting).await;
-        let present = volume.bricks.iter().zip(&returned).filter(|(_, returned)| returned.is_some());
-        present.map(|(brick, _)| brick.brick_id.clone()).collect()
+        (last.began, last.limits) = (Some(began), request.limits.iter().copied().collect());
+        last.present.clone_from(&present);
+        present
+    }
+
+    fn of(&self, volume: &Volume) -> Arc<OfVolume> {
+        Arc::clone(self.0.lock().entry(volume.id).or_default())
     }
 
     /// Has the volume's first member that answers run a round for `brick`. Returns whether the brick took part.
     async fn request(&self, node: &Node, volume: &Volume, brick: &Brick, limits: Vec<LimitId>) -> bool {
-        let request = RunRound { volume: volume.name.clone(), limits };
-        let mut members = volume.bricks.iter().map(|brick| brick.node);
-        let first = members.find(|member| *member == node.uuid() || node.peers.is_connected(*member));
-        if let Some(first) = first.filter(|first| *first != node.uuid())
-            && let Ok(present) = ask(node, first, &request, BRICK_TIMEOUT + AGAIN_AFTER * 4).await
-            && present.contains(&brick.brick_id)
-        {
-            return true;
+        let (request, rounds) = (RunRound { volume: volume.name.clone(), limits }, self.of(volume));
+        let answers = |it: &&Brick| it.node == node.uuid() || node.peers.is_connected(it.node) && !rounds.is_late(it);
+        if let Some(first) = volume.bricks.iter().find(answers).filter(|first| first.node != node.uuid()) {
+            let began = Instant::now();
+            match ask(node, first.node, &request, BRICK_TIMEOUT + AGAIN_AFTER * 4).await {
+                Ok(present) if present.contains(&brick.brick_id) => {
+                    rounds.note(volume, &present);
+                    return true;
+                }
+                Err(_) if began.elapsed() >= SILENCE => drop(rounds.late.lock().insert(first.brick_id.clone())),
+                _ => {}
+            }
         }
         self.run(node, &request).await.contains(&brick.brick_id)
     }
@@ -125,12 +170,25 @@ impl Rounds {
                     let (node, volume) = (Arc::clone(&node), volume.clone());
                     telling.spawn(async move { tell_use(&node, &volume, changed).await });
                 }
-                Some(limits.is_empty() || self.request(&node, volume, brick, limits).await)
+                if limits.is_empty() {
+                    return Some(true);
+                }
+                tokio::select! {
+                    took_part = self.request(&node, volume, brick, limits) => Some(took_part),
+                    never = pulse(&node, volume, brick) => match never {},
+                }
             };
             if serving.await != Some(true) {
                 tokio::time::sleep(AGAIN_AFTER).await;
             }
         }
+    }
+}
+
+async fn pulse(node: &Node, volume: &Volume, brick: &Brick) -> Infallible {
+    loop {
+        ask_brick(node, volume, brick, QuotaQuestion::Pulse).await;
+        tokio::time::sleep(PULSE).await;
     }
 }
 
@@ -157,19 +215,17 @@ fn accounts_of(answer: QuotaAnswer, limits: &[LimitId]) -> Option<(Vec<Option<Co
 async fn collect(
     node: &Node,
     volume: &Volume,
-    last: &mut LastRound,
+    rounds: &OfVolume,
     ballot: u64,
     limits: &[LimitId],
 ) -> (Vec<Returned>, u64) {
     let asking = volume.bricks.iter().map(|brick| {
-        let limit = if last.late.contains(&brick.brick_id) { LATE_BRICK_TIMEOUT } else { BRICK_TIMEOUT };
+        let limit = if rounds.is_late(brick) { LATE_BRICK_TIMEOUT } else { BRICK_TIMEOUT };
         let question = QuotaQuestion::Collect { ballot, limits: limits.to_vec() };
         tokio::time::timeout(limit, ask_brick(node, volume, brick, question))
     });
     let answers = join_all(asking).await.into_iter().map(|answer| accounts_of(answer.ok()??, limits));
     let (returned, seen): (Vec<Returned>, Vec<Option<u64>>) = answers.map(Option::unzip).unzip();
-    let silent = volume.bricks.iter().zip(&returned).filter(|(_, returned)| returned.is_none());
-    last.late = silent.map(|(brick, _)| brick.brick_id.clone()).collect();
     (returned, seen.into_iter().flatten().max().unwrap_or(0))
 }
 

@@ -1,8 +1,10 @@
 //! Finds folders on a volume's bricks, and adds up their sizes.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use futures::future::{FutureExt as _, OptionFuture, join_all};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use mortar_api::quota::{
     ASKED_MAX, FolderSize, FolderUse, QuotaAnswer, QuotaQuestion, SeenFolder, Sizes, Subject, Unit,
 };
@@ -15,6 +17,8 @@ use crate::members::node::Node;
 /// The folders that a list of the largest has, and how many each brick names for that.
 const LARGEST: usize = 20;
 const LARGEST_OF_BRICK: usize = 200;
+
+const LATE_COPY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Some folders, users or groups, as the bricks with contents see them.
 pub(crate) struct Survey {
@@ -30,12 +34,18 @@ pub(crate) enum NoFolder {
     NoAnswer,
 }
 
+/// Asks the bricks with contents. One that hangs is not waited for long if its replicas have answered.
 async fn ask_all(node: &Node, volume: &Volume, question: &QuotaQuestion) -> Vec<Option<QuotaAnswer>> {
-    let ask = |brick| ask_brick(node, volume, brick, question.clone());
-    join_all(
-        volume.bricks.iter().map(|brick| OptionFuture::from((!brick.arbiter).then(|| ask(brick))).map(Option::flatten)),
-    )
-    .await
+    let ask = |(at, brick)| ask_brick(node, volume, brick, question.clone()).map(move |answer| (at, answer));
+    let with_contents = volume.bricks.iter().enumerate().filter(|(_, brick)| !brick.arbiter);
+    let mut asking: FuturesUnordered<_> = with_contents.map(ask).collect();
+    let mut answers = vec![None; volume.bricks.len()];
+    loop {
+        let has_all_sets = answers.chunks(volume.layout.set_len()).all(|set| set.iter().any(Option::is_some));
+        let patience = if has_all_sets { LATE_COPY_TIMEOUT } else { Duration::MAX };
+        let Ok(Some((at, answer))) = tokio::time::timeout(patience, asking.next()).await else { return answers };
+        answers[at] = answer;
+    }
 }
 
 /// Has the mounts send what they have answered early, so that the bricks have what applications see.

@@ -14,7 +14,7 @@ use mortar_set::locks::gone;
 use mortar_set::locks::kept::LockKind;
 use mortar_types::{ChildSet, Context, Errno, Failure, FileType, Gfid, Moment, Outcome, Reply, Request, Timespec};
 
-use super::follow::follow;
+use super::follow::send_and_follow;
 use super::unsynced::Unsynced;
 use super::writers::StoppedWriters;
 use super::{Tries, stale_stat};
@@ -75,9 +75,8 @@ impl AttributeChanges {
         assert!(marked || targets == self.children.everybody(), "a change that leaves a copy out has a dirty mark");
         let sessions = self.children.disk_sessions();
         let (locked, open) = (&Context { granted_at, ..ctx.clone() }, fd.as_ref());
-        let mut replies = self.fds.send(locked, &request, targets, open).await;
-        let again = |request, refusing| async move { self.fds.send(locked, &request, refusing, open).await };
-        follow(&request, &mut replies, self.children.with_contents(good), again).await;
+        let call = |request, id| self.fds.send_one(locked, request, id, open);
+        let mut replies = send_and_follow(&self.children, &request, [targets, good], call).await;
         drop(writers);
         // The permissions may have changed, so the bricks must check the next open.
         self.fds.drop_spare(inode.gfid);

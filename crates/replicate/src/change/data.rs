@@ -18,7 +18,7 @@ use mortar_types::fop::{Fsync, Write};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
 use mortar_types::{ChildSet, Context, Dict, Errno, Iatt, Moment, Outcome, Reply, Request, SubvolMap, Value, keys};
 
-use super::follow::follow;
+use super::follow::send_and_follow;
 use super::led::{Caller, Leads, RepeatId, hear_copy_behind, stay_if_shared, tell_copy_behind};
 use super::unsynced::Unsynced;
 use super::{Tries, stale_stat};
@@ -205,10 +205,8 @@ impl DataChanges {
     }
 
     async fn send(&self, ctx: &Context, request: &Request, to: Targets, fd: Option<&Arc<OpenFd>>) -> Replies {
-        let mut replies = self.fds.send(ctx, request, to.all, fd).await;
-        let again = |request, refusing| async move { self.fds.send(ctx, &request, refusing, fd).await };
-        follow(request, &mut replies, self.children.with_contents(to.good), again).await;
-        replies
+        let call = |request, id| self.fds.send_one(ctx, request, id, fd);
+        send_and_follow(&self.children, request, [to.all, to.good], call).await
     }
 
     /// Adapts an FSYNC, or the sync that follows a WRITE, to the `good` copies and to those that it is sent to.

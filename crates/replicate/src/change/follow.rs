@@ -1,25 +1,65 @@
 //! Keeps the copies equal where a limit is reached: each brick judges changes in its own order, so one may make the last
-//! change that another refuses.
+//! change that another refuses. And a brick whose daemon is silent leaves the judgement to the others.
+
+use std::sync::atomic::Ordering;
 
 use mortar_set::all_children::Replies;
-use mortar_types::{ChildSet, Errno, Request, Value, keys};
+use mortar_set::children::Children;
+use mortar_types::{ChildSet, Dict, Errno, Outcome, Reply, Request, SubvolId, Value, keys};
 
-/// Has the copies that said EDQUOT make the change after all, if one of `deciding` has made it.
-pub(super) async fn follow<F>(
+/// Sends a change to `targets`. Those that say EDQUOT make it after all if one of `good` with contents has made it.
+pub(super) async fn send_and_follow<F>(
+    children: &Children,
     request: &Request,
-    replies: &mut Replies,
-    deciding: ChildSet,
-    send: impl FnOnce(Request, ChildSet) -> F,
-) where
-    F: Future<Output = Replies>,
+    [targets, good]: [ChildSet; 2],
+    call: impl Fn(Request, SubvolId) -> F,
+) -> Replies
+where
+    F: Future<Output = Outcome<Reply>>,
 {
-    let refusing = replies.select(|_, reply| matches!(reply, Some(Err(failure)) if failure.errno == Errno::EDQUOT));
-    if refusing.is_empty() || !deciding.iter().any(|id| matches!(replies[id], Some(Ok(_)))) {
-        return;
+    let call = &call;
+    let send = |to, key| children.each(to, move |id| call(marked(request, key), id));
+    let has_limits = children.has_limits.load(Ordering::Relaxed);
+    let mut replies = send(targets, has_limits.then_some(keys::DEFERS)).await;
+    let tells_of_limits = |id| matches!(&replies[id], Some(Ok(reply)) if has(reply.xdata(), keys::LIMITED));
+    if !has_limits && targets.iter().any(tells_of_limits) {
+        children.has_limits.store(true, Ordering::Relaxed);
     }
-    cov_mark::hit!(copy_follows_beyond_its_limit);
+    let deciding = children.with_contents(good);
+    let is_made = |replies: &Replies| deciding.iter().any(|id| matches!(replies[id], Some(Ok(_))));
+    let [refusing, deferring] = refusals(&replies);
+    if !deferring.is_empty() && !is_made(&replies) && deciding.iter().all(|id| deferring[id] || !refusing[id]) {
+        cov_mark::hit!(all_copies_defer);
+        let mut again = Box::pin(send(deferring, None)).await;
+        deferring.iter().for_each(|id| replies[id] = again[id].take());
+    }
+    let [refusing, _] = refusals(&replies);
+    if !refusing.is_empty() && is_made(&replies) {
+        cov_mark::hit!(copy_follows_beyond_its_limit);
+        let mut again = Box::pin(send(refusing, Some(keys::FOLLOWS))).await;
+        refusing.iter().for_each(|id| replies[id] = again[id].take());
+    }
+    replies
+}
+
+/// The copies that have said EDQUOT, and those of them that only defer to the others.
+fn refusals(replies: &Replies) -> [ChildSet; 2] {
+    [false, true].map(|must_defer| {
+        replies.select(|_, reply| {
+            matches!(reply, Some(Err(failure))
+                if failure.errno == Errno::EDQUOT && (!must_defer || has(failure.xdata.as_ref(), keys::DEFERS)))
+        })
+    })
+}
+
+fn has(xdata: Option<&Dict>, key: &str) -> bool {
+    xdata.is_some_and(|xdata| xdata.contains(key))
+}
+
+fn marked(request: &Request, key: Option<&'static str>) -> Request {
     let mut request = request.clone();
-    request.xdata_mut().get_or_insert_default().set(keys::FOLLOWS, Value::Int(1));
-    let mut again = Box::pin(send(request, refusing)).await;
-    refusing.iter().for_each(|id| replies[id] = again[id].take());
+    if let Some(key) = key {
+        request.xdata_mut().get_or_insert_default().set(key, Value::Int(1));
+    }
+    request
 }

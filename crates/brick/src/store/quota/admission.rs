@@ -8,7 +8,7 @@ use mortar_logic::quota::{Admission, Asker, Demand, Denial, Entry, Owner, Tally,
 use mortar_sys::Loc;
 use mortar_types::fop::{Link, Rename, Statfs, StatfsReply, Write, setattr_valid};
 use mortar_types::open_flags::O_APPEND;
-use mortar_types::{Context, Errno, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
+use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
 use tokio::time::Instant;
 
 use super::counting::entry;
@@ -36,7 +36,7 @@ impl Quota {
     ///
     /// # Errors
     /// EDQUOT. EXDEV for a directory that cannot be moved into a limit, so that `mv` copies it.
-    pub(crate) async fn admit(&self, ctx: &Context, request: &Request) -> Result<Option<Admitted>, Errno> {
+    pub(crate) async fn admit(&self, ctx: &Context, request: &Request) -> Outcome<Option<Admitted>> {
         let meter = (request.effect().is_change() && !ctx.is_internal()).then(|| self.meter.load_full()).flatten();
         let Some((demand, meter)) = meter.and_then(|meter| Some((meter.demand(ctx, request)?, meter))) else {
             return Ok(None);
@@ -95,23 +95,31 @@ impl Drop for Waiting<'_> {
 }
 
 impl Meter {
-    async fn admit(&self, demand: &Demand) -> Result<Admission, Errno> {
+    async fn admit(&self, demand: &Demand) -> Outcome<Admission> {
         let mut waiting = Waiting { meter: self, wish: Wish::default() };
         loop {
-            match self.with(|accounts| accounts.admit(demand, &mut waiting.wish)) {
+            let judged = self.with(|accounts| {
+                accounts.note_silence(Instant::now() >= self.rounds.silent_at());
+                accounts.admit(demand, &mut waiting.wish)
+            });
+            match judged {
                 Ok(admission) => return Ok(admission),
-                Err(Denial::Exceeds) => return Err(Errno::EDQUOT),
-                Err(Denial::Crosses) => return Err(Errno::EXDEV),
-                Err(Denial::Wait) => self.await_round(&mut waiting.wish).await,
+                Err(Denial::Exceeds) => return Err(Errno::EDQUOT.into()),
+                Err(Denial::Defers) => {
+                    let xdata = Some(Dict::new().with(keys::DEFERS, Value::Int(1)));
+                    return Err(Failure { errno: Errno::EDQUOT, xdata });
+                }
+                Err(Denial::Crosses) => return Err(Errno::EXDEV.into()),
+                Err(Denial::Wait) => self.await_round(demand.asker, &mut waiting.wish).await,
             }
         }
     }
 
-    async fn await_round(&self, wish: &mut Wish) {
+    async fn await_round(&self, asker: Asker, wish: &mut Wish) {
         let (began, sets) = (Instant::now(), self.accounts.lock().terms().sets);
         self.rounds.wanted.notify_waiters();
         loop {
-            let (ended, until) = (self.rounds.ended.notified(), self.rounds.deadline(began, sets));
+            let (ended, until) = (self.rounds.ended.notified(), self.rounds.deadline(began, sets, asker));
             if self.accounts.lock().is_answered(wish) {
                 return;
             }
@@ -165,6 +173,7 @@ impl Meter {
         let asker = match (has(keys::FOLLOWS), has(keys::ANSWERED)) {
             (true, _) => Asker::Follower,
             (false, true) => Asker::Answered,
+            (false, false) if has(keys::DEFERS) => Asker::OfCopies,
             (false, false) => Asker::Client,
         };
         Some(Demand { asker, ..demand })
@@ -224,7 +233,10 @@ impl Meter {
         let gain = match moved {
             Entry::Nothing if places != origins => return None,
             Entry::Nothing => Tally::NOTHING,
-            Entry::File(worth, _) => worth,
+            Entry::File(worth, _) => match self.entry_at(request.new_parent, &request.new_name)? {
+                Entry::File(replaced, _) => worth - replaced,
+                _ => worth,
+            },
             Entry::Directory { gfid, .. } => self.accounts.lock().ledger.total(gfid).unwrap_or(Tally::DIRECTORY),
         };
         let is_of_directory = matches!(moved, Entry::Directory { .. });
@@ -248,6 +260,7 @@ impl Meter {
         let gain = if file.worth == Tally::NOTHING { Tally::NOTHING } else { Tally::file(length) - file.worth };
         Demand {
             places: file.names.iter().map(|(parent, _)| *parent).collect(),
+            lacks_places: file.unknown_names > 0,
             gain,
             owner: Some(file.owner),
             ..Demand::default()

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mortar_api::quota::{FillingFolder, LimitId, QuotaAnswer, QuotaQuestion, SeenFolder, Share, Subject, Unit};
-use mortar_logic::quota::{folder_gfid, folder_id};
+use mortar_logic::quota::round::{PULSE, SILENCE};
+use mortar_logic::quota::{Asker, folder_gfid, folder_id};
 use mortar_sys::at::OpenFlags;
 use mortar_sys::{Loc, Result, at, file};
 use mortar_types::{Errno, Gfid};
@@ -23,11 +24,12 @@ const FOLDER: &[u8] = b".glusterfs/mortar/quota";
 const SHARES: &[u8] = b".glusterfs/mortar/quota/shares";
 const NEW_SHARES: &[u8] = b".glusterfs/mortar/quota/shares.new";
 
-/// How long a question for wanted rounds stays open.
-const WANTED_WITHIN: Duration = Duration::from_secs(1);
+/// How often the brick looks for limits that lack a share, or fill up.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How often the sets learn each other's use, for soft limits and for `df` on GlusterFS's mounts.
 const TELL_USE_EVERY: Duration = Duration::from_secs(5);
-/// How long a change waits for a round. A single set can do without one. Otherwise a round may itself wait for a brick.
+/// How long a change waits for a round. A single set can do without one. Otherwise a round may itself wait for a brick, or
+/// for a daemon that restarts.
 const ONE_SET_WAITS: Duration = Duration::from_secs(2);
 const SETS_WAIT: Duration = Duration::from_secs(15);
 
@@ -38,7 +40,7 @@ const FILLING_MAX: usize = 100;
 pub(super) struct Rounds {
     pub(super) wanted: Notify,
     pub(super) ended: Notify,
-    /// When the daemon has last asked for wanted rounds.
+    /// When the daemon has last asked anything.
     asked: Mutex<Instant>,
     /// When the brick has last looked for limits without a share, and for limits whose use has changed.
     looked: Mutex<[Instant; 2]>,
@@ -55,9 +57,19 @@ impl Rounds {
         Self { wanted, ended, asked: Mutex::new(now), looked: Mutex::new([now; 2]), stored, filling, finding_filling }
     }
 
-    /// When a change that waits since `began` goes on without a round. If the daemon is gone, only the first ones wait.
-    pub(super) fn deadline(&self, began: Instant, sets: usize) -> Instant {
-        began.min(*self.asked.lock() + WANTED_WITHIN) + if sets == 1 { ONE_SET_WAITS } else { SETS_WAIT }
+    pub(super) fn silent_at(&self) -> Instant {
+        *self.asked.lock() + SILENCE
+    }
+
+    /// When a change that waits since `began` goes on without a round. If the daemon is gone, only the first ones wait, and
+    /// only those that this brick alone must judge.
+    pub(super) fn deadline(&self, began: Instant, sets: usize, asker: Asker) -> Instant {
+        let (patience, silent_at) = (if sets == 1 { ONE_SET_WAITS } else { SETS_WAIT }, self.silent_at());
+        if sets > 1 && asker == Asker::Client {
+            began.min(silent_at) + patience
+        } else {
+            silent_at.min(began + patience)
+        }
     }
 }
 
@@ -66,8 +78,11 @@ impl Quota {
     /// A sentence for the daemon.
     pub(crate) async fn answer(&self, question: QuotaQuestion) -> std::result::Result<QuotaAnswer, String> {
         let meter = self.meter.load_full().ok_or("quota is off on this brick")?;
-        if question == QuotaQuestion::Wanted {
-            return Ok(meter.wanted().await);
+        meter.hear();
+        match question {
+            QuotaQuestion::Wanted => return Ok(meter.wanted().await),
+            QuotaQuestion::Pulse => return Ok(QuotaAnswer::Done),
+            _ => {}
         }
         let answered = tokio::task::spawn_blocking(move || meter.answer(question)).await;
         answered.unwrap_or(Err(Errno::EIO)).map_err(|errno| format!("cannot store the shares of limits: {errno}"))
@@ -75,11 +90,19 @@ impl Quota {
 }
 
 impl Meter {
+    fn hear(&self) {
+        let (mut accounts, now) = (self.accounts.lock(), Instant::now());
+        // No change may have noticed the silence that ends here.
+        accounts.note_silence(now >= self.rounds.silent_at());
+        *self.rounds.asked.lock() = now;
+        accounts.note_silence(false);
+    }
+
     /// May wait for the disk.
     fn answer(&self, question: QuotaQuestion) -> Result<QuotaAnswer> {
         Ok(match question {
             // The callers see to these.
-            QuotaQuestion::Wanted | QuotaQuestion::Flush => QuotaAnswer::Done,
+            QuotaQuestion::Wanted | QuotaQuestion::Pulse | QuotaQuestion::Flush => QuotaAnswer::Done,
             QuotaQuestion::Find { path } => self.find(&path),
             QuotaQuestion::Look { subjects } => {
                 QuotaAnswer::Seen { folders: subjects.into_iter().map(|subject| self.see(subject)).collect() }
@@ -104,19 +127,18 @@ impl Meter {
 
     async fn wanted(self: &Arc<Self>) -> QuotaAnswer {
         let now = Instant::now();
-        *self.rounds.asked.lock() = now;
         let is_due = |at: usize, every| {
             let looked = &mut self.rounds.looked.lock()[at];
             (now >= *looked + every).then(|| *looked = now).is_some()
         };
-        if is_due(0, WANTED_WITHIN) {
+        if is_due(0, LOOK_EVERY) {
             self.accounts.lock().want_rounds();
             self.find_filling();
         }
         let changed = if is_due(1, TELL_USE_EVERY) { self.accounts.lock().changed() } else { Vec::new() };
         let wanted = self.rounds.wanted.notified();
         if changed.is_empty() && self.accounts.lock().wanted().is_empty() {
-            let _timed_out = tokio::time::timeout(WANTED_WITHIN, wanted).await;
+            let _timed_out = tokio::time::timeout(PULSE, wanted).await;
         }
         QuotaAnswer::Wanted { limits: self.accounts.lock().wanted(), changed }
     }

@@ -18,7 +18,7 @@ use super::last_names::{ask_names, told_removed};
 use super::opened::{OpenedByCreate, was_there};
 use super::plan::Plan;
 use super::{LockedNames, NameChanges, makes_inode, stat_of};
-use crate::change::follow::follow;
+use crate::change::follow::send_and_follow;
 use crate::change::led::{is_repeat, tell_copy_behind};
 use crate::change::stale_stat;
 use crate::inode::LastLookup;
@@ -52,9 +52,9 @@ impl NameChanges {
         self.last_names.ask_tombstone(&mut request, targets);
         let sent_along = send_first_contents(&mut request, targets.iter().map(|id| self.children.get(id).abilities()));
         let sessions = self.children.disk_sessions();
-        let mut replies = self.children.broadcast(ctx, targets.minus(spared), &request).await;
-        let again = |request, refusing| async move { self.children.broadcast(ctx, refusing, &request).await };
-        follow(&request, &mut replies, self.children.with_contents(begun.informed.unwrap_or(targets)), again).await;
+        let (to, call) = (targets.minus(spared), |request, id| self.children.get(id).call(ctx, request));
+        let mut replies =
+            send_and_follow(&self.children, &request, [to, begun.informed.unwrap_or(targets)], call).await;
         self.undo.overrule_old_layouts(ctx, &request, &mut replies).await;
         self.undo.take_back_if_loop(ctx, &request, &mut replies).await;
         spared.iter().for_each(|id| replies[id] = Some(Err(Errno::ENOENT.into())));
