@@ -53,7 +53,7 @@ pub async fn check() -> Result<Report, Error> {
     let site = read_host()?;
     let own = configuration(&site);
     let mut found = unserved(&site).await?;
-    found.extend(knock(site.node, &own, false).await.1);
+    found.extend(knock(&site, &own, false).await.1);
     let runnable = own.volumes.values().filter(|volume| volgen::runs_here(volume).is_ok());
     found.extend(Watch::begin(site.node, runnable).await?.survey().await?);
     Ok(Report::of_check(found, "adopt"))
@@ -82,6 +82,7 @@ pub async fn run(patience: Patience, say: &dyn Fn(&str)) -> Result<Report, Error
         Ok(entrance) => entrance,
         Err(found) => return Ok(Report::of_refusal(found)),
     };
+    let first_state = with_limits(&site)?;
     // A daemon without a pool may run, or systemd may be trying to start one.
     daemon::stop()?;
     say("Ending GlusterFS's daemon, bricks and healer.");
@@ -91,7 +92,7 @@ pub async fn run(patience: Patience, say: &dyn Fn(&str)) -> Result<Report, Error
     daemon::files().keep_ports(&site.settings.brick_ports().unwrap_or(BRICK_PORTS), ports)?;
     match &entrance {
         Entrance::Join(invitation) => daemon::files().join_pool(site.node, invitation)?,
-        Entrance::Begin => daemon::files().begin_pool(site.node, &configuration(&site))?,
+        Entrance::Begin => daemon::files().begin_pool(site.node, &first_state)?,
         Entrance::Closed => unreachable!("step 1 refuses a closed pool"),
     }
     say("Starting Mortar's daemon and bricks.");
@@ -109,7 +110,7 @@ async fn prepare(site: &Site, patience: Patience, say: &dyn Fn(&str)) -> Result<
     }
     found.iter().filter(|finding| finding.verdict == Verdict::Note).for_each(|note| say(&note.to_string()));
     let entrance = loop {
-        let (entrance, of_peers) = knock(site.node, &own, false).await;
+        let (entrance, of_peers) = knock(site, &own, false).await;
         if worst(&of_peers) != Verdict::Wait || Instant::now() >= deadline {
             found.extend(of_peers);
             break entrance;
@@ -129,7 +130,7 @@ async fn prepare(site: &Site, patience: Patience, say: &dyn Fn(&str)) -> Result<
         let text = "GlusterFS has changed its configuration while the command waited.";
         return Ok(Err(vec![Finding::new(Verdict::Wait, Topic::Host, "this host", text)]));
     }
-    let (entrance, found) = knock(site.node, &own, true).await;
+    let (entrance, found) = knock(site, &own, true).await;
     Ok(if is_open(&entrance, &found) { Ok(entrance) } else { Err(found) })
 }
 
@@ -199,6 +200,15 @@ fn configuration(site: &Site) -> PoolConfig {
     site.configuration(&rustix::system::uname().nodename().to_string_lossy())
 }
 
+/// [`configuration`], with the limits that this host's bricks have.
+fn with_limits(site: &Site) -> Result<PoolConfig, Error> {
+    let mut site = site.clone();
+    for stored in site.volumes.iter_mut().filter(|it| it.volume.has_quota()) {
+        stored.volume.limits = host::limits::read(&site.settings.dir(), stored, site.node)?;
+    }
+    Ok(configuration(&site))
+}
+
 /// The findings about the configuration, and about what runs on this host.
 async fn unserved(site: &Site) -> Result<Vec<Finding>, Error> {
     let mut found = judge::site::findings(site);
@@ -229,9 +239,11 @@ fn served_twice(node: Uuid) -> Result<Vec<Finding>, Error> {
     Ok(glusterfs::runs(node)?.then_some(finding).into_iter().collect())
 }
 
-async fn knock(node: Uuid, own: &PoolConfig, enters: bool) -> (Entrance, Vec<Finding>) {
-    let knock = Knock::new(node, &own.volumes, enters);
+async fn knock(site: &Site, own: &PoolConfig, enters: bool) -> (Entrance, Vec<Finding>) {
+    let (node, knock) = (site.node, Knock::new(site.node, &own.volumes, enters));
     let peers = own.members.values().filter(|member| member.uuid != node);
     let replies = join_all(peers.map(async |peer| (peer.hostname.clone(), knock.send(peer, own).await))).await;
-    judge::peers::entrance(node, own, &replies)
+    let (entrance, mut found) = judge::peers::entrance(node, own, &replies);
+    found.extend(judge::quota::unreadable(site).filter(|_| matches!(entrance, Entrance::Begin)));
+    (entrance, found)
 }

@@ -68,7 +68,7 @@ impl fmt::Display for Finding {
             Verdict::Stop => "STOP",
         };
         write!(f, "{word}  {}: {}", self.subject, self.text)?;
-        self.advice.iter().try_for_each(|advice| write!(f, "\n      {advice}"))
+        self.advice.iter().flat_map(|advice| advice.lines()).try_for_each(|line| write!(f, "\n      {line}"))
     }
 }
 

@@ -1,15 +1,17 @@
-//! The processes and certificates of this host.
+//! The processes, certificates and limits of this host.
 //!
 //! | module | job |
 //! |---|---|
 //! | `glusterfs` | GlusterFS's servers: found and ended |
 //! | `daemon` | Mortar's daemon: asked, started and stopped, through systemd where it runs the daemon |
 //! | `certificates` | whether Mortar can use the files of GlusterFS's TLS |
+//! | `limits` | the limits of quota that GlusterFS has stored on the bricks |
 //! | `process` | one process, and the wait for its end |
 
 pub(crate) mod certificates;
 pub(crate) mod daemon;
 pub(crate) mod glusterfs;
+pub(crate) mod limits;
 mod process;
 
 use std::fs::File;

@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
+use mortar_logic::pool::quota::SWITCHES;
 use mortar_logic::pool::served::{self, Effect};
 use mortar_logic::pool::{Volume, VolumeLayout, VolumeState, options};
 use mortar_logic::values::boolean;
 use mortar_pool::volgen;
 
-use super::{address, bricks, of_volume, settings};
+use super::{address, bricks, of_volume, quota, settings};
 use crate::report::{Finding, Topic, Verdict, worst};
 use crate::store::{DIR, Site, SitePeer, SiteVolume, TaskPhase, Unserved};
 
@@ -82,6 +83,7 @@ fn volume(site: &Site, stored: &SiteVolume) -> Vec<Finding> {
             .advise("Replace or remove that brick with GlusterFS.")
     }));
     found.extend(task(stored));
+    found.extend(quota::adopted(volume));
     found.extend(volume.options.iter().rev().map(|(key, value)| option(&volume.name, key, value)));
     if worst(&found) < Verdict::Stop
         && let Err(why) = volgen::runs_here(volume)
@@ -175,6 +177,9 @@ fn option(volume: &str, key: &str, value: &str) -> Finding {
     if key.starts_with("user.") {
         return about(Verdict::Fine, "Kept for your hooks.");
     }
+    if SWITCHES.contains(&key) {
+        return about(Verdict::Fine, "As in GlusterFS.");
+    }
     let Some(row) = options::find(key).and_then(|known| served::row_of(known.key)) else {
         // Up to GlusterFS 6, this option makes clients encrypt the contents.
         if key == "features.encryption" && boolean(value) != Some(false) {
@@ -197,7 +202,6 @@ fn option(volume: &str, key: &str, value: &str) -> Finding {
 fn way_off(volume: &str, key: &str) -> String {
     let command = match key {
         "cluster.dht-xattr-name" | "features.cloudsync" => return COPY_AWAY.to_owned(),
-        "features.quota" | "features.inode-quota" => format!("quota {volume} disable"),
         "features.bitrot" => format!("bitrot {volume} disable"),
         "nfs.disable" => format!("set {volume} nfs.disable on"),
         "cluster.enable-shared-storage" => format!("set all {key} disable (this deletes the shared volume)"),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use mortar_logic::pool::{PoolConfig, Volume, VolumeLayout, fence};
 use uuid::Uuid;
 
-use super::{address, bricks, of_volume};
+use super::{address, bricks, of_volume, quota};
 use crate::report::{Finding, Topic, Verdict};
 use crate::store::{DIR, Files, brick_file_name, is_stored, node_of};
 
@@ -20,8 +20,10 @@ pub fn findings(files: &Files, state: &PoolConfig, node: Uuid) -> Vec<Finding> {
     }
     for volume in state.volumes.values() {
         // A job that was taken over has not begun until the last host is adopted, so it is still GlusterFS's.
-        let is_glusterfs_job = state.shares_with_glusterfs(volume) && is_stored(files, volume, node);
+        let is_stored = is_stored(files, volume, node);
+        let is_glusterfs_job = state.shares_with_glusterfs(volume) && is_stored;
         let mut obstacles = obstacles(volume);
+        obstacles.extend(quota::given_back(volume, is_stored));
         obstacles.retain(|finding| !(is_glusterfs_job && finding.topic == Topic::Task));
         if state.access.is_secured(volume) {
             let text = "It is secured by keys, and GlusterFS would let every host in that auth.allow does not refuse.";
@@ -46,10 +48,6 @@ fn obstacles(volume: &Volume) -> Vec<Finding> {
     if volume.option(fence::OPTION) == Some(fence::WITNESS) {
         let advice = format!("When it has nothing to heal: mortar volume set {name} {} none (or auto)", fence::OPTION);
         stop(Topic::Option, "GlusterFS has no witness for two replicas.", advice);
-    }
-    if volume.has_quota() {
-        let advice = format!("Note its limits, and run: mortar volume quota {name} disable");
-        stop(Topic::Option, "GlusterFS cannot take over Mortar's quota.", advice);
     }
     for (key, _) in volume.options.iter().filter(|(key, value)| key.contains(['\n', '=']) || value.contains('\n')) {
         stop(Topic::Option, &format!("GlusterFS cannot store the option {key}."), "Reset that option.".to_owned());

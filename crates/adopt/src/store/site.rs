@@ -51,6 +51,8 @@ pub struct SiteVolume {
     /// The ports of this host's bricks, by their paths.
     pub ports: BTreeMap<String, u16>,
     pub task: TaskPhase,
+    /// Ends the names of the xattrs of quota.
+    pub quota_version: u32,
 }
 
 /// A property of a volume that is no option, and that Mortar does not serve.
@@ -143,11 +145,12 @@ pub(crate) fn node_of(files: &Files) -> Option<Uuid> {
     Lines::of(files, "glusterd.info").and_then(|own| own.required("UUID")).ok()
 }
 
-/// Whether two volumes are the same in all that GlusterFS stores, apart from their versions.
+/// Whether two volumes are the same in all that GlusterFS stores, apart from their versions and limits.
 pub(crate) fn is_same_volume(one: &Volume, other: &Volume) -> bool {
     let stored = |volume: &Volume| {
         let mut stored =
             Volume { next_brick: 0, version: 0, roster_version: 0, created_ms: 0, task: None, ..volume.clone() };
+        stored.limits.clear();
         stored.options.sort();
         stored
     };
@@ -223,7 +226,8 @@ pub(super) fn volume(files: &Files, name: &str, node: Uuid, peers: &[SitePeer]) 
         task: removal,
         limits: Vec::new(),
     };
-    Ok(SiteVolume { volume, unserved: unserved(&info)?, ports, task })
+    let quota_version = info.optional("quota-version")?.unwrap_or(0);
+    Ok(SiteVolume { volume, unserved: unserved(&info)?, ports, task, quota_version })
 }
 
 fn layout(info: &Lines<'_>) -> Result<VolumeLayout, Damage> {

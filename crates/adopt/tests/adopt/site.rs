@@ -73,13 +73,12 @@ fn what_a_site_cannot_keep_stops_it_with_what_to_do() {
     for words in [
         "volume disp: Mortar does not serve dispersed volumes",
         "volume thin: Mortar has no thin arbiters",
-        "gluster volume quota limited disable",
         "gluster volume bitrot limited disable",
         "gluster volume reset shards config.gfproxyd",
     ] {
         assert!(said.contains(words), "no {words:?} in\n{said}");
     }
-    assert!(!said.contains("features.shard"), "{said}");
+    assert!(!said.contains("features.shard") && !said.contains("quota"), "{said}");
 }
 
 #[test]

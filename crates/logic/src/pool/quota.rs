@@ -17,7 +17,8 @@ pub const LIMITS_MAX: usize = 20_000;
 
 const QUOTA: &str = "features.quota";
 const INODE_QUOTA: &str = "features.inode-quota";
-pub(super) const SWITCHES: [&str; 2] = [QUOTA, INODE_QUOTA];
+/// The options that `quota enable` sets, and `volume set` cannot.
+pub const SWITCHES: [&str; 2] = [QUOTA, INODE_QUOTA];
 pub(super) const DEEM_STATFS: &str = "features.quota-deem-statfs";
 const DEFAULT_SOFT_LIMIT: &str = "features.default-soft-limit";
 const SETTINGS: [&str; 4] =
@@ -138,13 +139,14 @@ fn set_limit(volume: &mut Volume, limit: Limit, gone: &[LimitId]) -> Result<(), 
 }
 
 /// Refuses a volume, or `options` for it, with which bricks cannot tell the size or the folders of a file.
-pub(super) fn check_fit(volume: &Volume, options: &[(String, String)]) -> Result<(), QuotaRefusal> {
-    let has = |wanted: &str, on: bool| options.iter().any(|(key, value)| key == wanted && is_on(value) == on);
+///
+/// # Errors
+/// [`QuotaRefusal::Unfit`].
+pub fn check_fit(volume: &Volume, options: &[(String, String)]) -> Result<(), QuotaRefusal> {
+    let is_off = |wanted: &str| options.iter().any(|(key, value)| key == wanted && !is_on(value));
     let unfit = if matches!(volume.layout, VolumeLayout::Disperse { .. }) {
         "a dispersed volume"
-    } else if has("features.shard", true) {
-        "a volume with features.shard"
-    } else if has("storage.gfid2path", false) {
+    } else if is_off("storage.gfid2path") {
         "a volume without storage.gfid2path"
     } else {
         return Ok(());

@@ -49,7 +49,7 @@ fn quota(lab: &Lab, words: &str) -> Result<String> {
     lab.host("gfs1").ok(&format!("gluster --mode=script volume quota imap0 {words}"))
 }
 
-fn says(host: &Host, line: &str, words: &str) -> Result<()> {
+pub(crate) fn says(host: &Host, line: &str, words: &str) -> Result<()> {
     let text = host.ok(&format!("{line} 2>&1"))?;
     ensure!(text.contains(words), "{line} does not say {words:?}:\n{text}");
     Ok(())
@@ -125,7 +125,7 @@ fn commands() -> Result<()> {
     refuses("enable", "quota command failed : Quota is already enabled")?;
     refuses("limit-usage /nosuch 10MB", "path /nosuch. Reason : No such file or directory\nplease enter the path")?;
     refuses("limit-usage /q 10X", "such as 500MB")?;
-    says(gfs1, "! gluster volume set imap0 features.shard on", "Quota does not work on a volume with features.shard")?;
+    says(gfs1, "! gluster volume set imap0 storage.gfid2path off", "Quota does not work on a volume without")?;
     ensure!(quota(&lab, "limit-usage /q 20MB 70")? == "volume quota : success\n");
     quota(&lab, "limit-objects /q 100")?;
     let row = "-\n/q                                        20.0MB     70%(14.0MB)   0Bytes  20.0MB              No                   No\n";
@@ -246,6 +246,37 @@ fn many_names() -> Result<()> {
     std::fs::write(&script, MANY_NAMES)?;
     lab.host("kolab").ok(&format!("cd /mnt/v/q && python3 {}", script.display()))?;
     agreed(&lab, "q").map(drop)
+}
+
+#[test]
+fn a_sharded_file_counts_with_its_whole_length() {
+    if needs::met("a_sharded_file_counts_with_its_whole_length", &needs::LAB) {
+        must(sharded());
+    }
+}
+
+fn sharded() -> Result<()> {
+    let lab = volume(1, "replica 2 gfs1:/srv/gfs/a gfs1:/srv/gfs/b gfs1:/srv/gfs/c gfs1:/srv/gfs/d")?;
+    let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
+    gfs1.ok("gluster volume set imap0 features.shard on features.shard-block-size 4MB")?;
+    kolab.ok("umount /mnt/v")?;
+    cluster::mount_at(&lab, "kolab", "/mnt/v")?;
+    kolab.ok("mkdir /mnt/v/q && head -c 9M /dev/zero > /mnt/v/q/old")?;
+    quota(&lab, "limit-usage /q 120MB")?;
+    for line in ["fallocate -l 200M old", "truncate -s 200M old", "dd if=/dev/zero of=old bs=1M seek=200 count=1"] {
+        says(kolab, &format!("cd /mnt/v/q && ! {line}"), "Disk quota exceeded")?;
+    }
+    says(gfs1, "ls /srv/gfs/[ac]/.shard | grep -c '\\.[0-9]*$'", "2")?;
+    says(kolab, "! dd if=/dev/zero of=/mnt/v/q/image bs=128k count=2000", "error writing")?;
+    is_full(&lab, "q", 120 * MIB).context("one image")?;
+    kolab.ok(
+        "cd /mnt/v/q && dd if=/dev/zero of=image bs=1M count=20 conv=notrunc,fsync 2>&1 && truncate -s 50M image",
+    )?;
+    fill(&lab, &["/mnt/v"], "q", "f")?;
+    is_full(&lab, "q", 120 * MIB).context("many files")?;
+    kolab.ok("rm /mnt/v/q/image")?;
+    agreed(&lab, "")?;
+    cluster::healed(&lab, PATIENCE)
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! A living site of real GlusterFS is adopted host by host, grown and given back, under writers on both kinds of client.
 
 mod jobs;
+mod limits;
 mod site;
 mod troubles;
 
