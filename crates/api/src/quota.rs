@@ -196,6 +196,9 @@ pub struct FillingFolder {
 /// The most folders or limits in one question to a brick.
 pub const ASKED_MAX: usize = 512;
 
+/// The folder of a volume that holds those of Kubernetes's claims.
+pub const CLAIM_FOLDERS: &str = "csi/volumes";
+
 /// What a daemon asks a brick.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "question")]

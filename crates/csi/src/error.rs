@@ -76,6 +76,8 @@ pub(crate) enum Error {
     Ending,
     #[error("the keeper of mounts: {0}")]
     Keeper(Status),
+    #[error("cannot change the folder's limit: {0}; see `mortar status`")]
+    Limit(GetspecError),
     #[error("cannot learn where the copies are: {0}")]
     Getspec(#[from] GetspecError),
     #[error("cannot learn where the copies are: {0}")]
@@ -111,7 +113,7 @@ impl Error {
             | Self::NoDirectory(_)
             | Self::InUse(_)
             | Self::Record { .. } => Code::FailedPrecondition,
-            Self::MountFailed { .. } | Self::Ending | Self::Getspec(_) => Code::Unavailable,
+            Self::MountFailed { .. } | Self::Ending | Self::Limit(_) | Self::Getspec(_) => Code::Unavailable,
             Self::Keeper(status) => status.code,
             Self::Volfile(_) => Code::Internal,
             Self::Io { error, .. } => match error.kind() {

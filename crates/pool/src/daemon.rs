@@ -76,7 +76,8 @@ impl Daemon {
         tasks.spawn(admin::keep_keys(Arc::clone(&node)));
         let (portmap, waiting) = (Arc::clone(&mortard.portmap), Arc::clone(&mortard.waiting));
         let arbiter = ThinArbiter::new(Arc::clone(&node), mortard.supervisor.ports());
-        let volfile_server = VolfileServer::new(Arc::clone(&node), portmap, waiting, unaware, arbiter);
+        let rounds = Arc::clone(&mortard.rounds);
+        let volfile_server = VolfileServer::new(Arc::clone(&node), portmap, waiting, unaware, arbiter, rounds);
         let serve = |listener: Listener| {
             listener.serve(Arc::new(Front(Arc::clone(&volfile_server))), volfile_server::options())
         };

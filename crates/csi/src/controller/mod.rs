@@ -1,5 +1,6 @@
 //! The service `Controller`. All that it knows lies in the volumes, so any node can run it, and two can run at once.
 
+mod limits;
 mod shelf;
 mod upkeep;
 pub(crate) mod volumes;
@@ -96,10 +97,11 @@ impl Controller {
         let shelf = self.volumes.open(id.volume())?;
         let locked = shelf.lock()?;
         if let Some(record) = shelf.find(&id)? {
-            return match record.difference(bounds, &parameters, &self.driver, requisite) {
-                Some(what) => Err(Error::Differs { id: id.to_string(), what }),
-                None => Ok(CreateVolumeResponse { volume: Some(record.volume(&id, &self.driver)) }),
-            };
+            if let Some(what) = record.difference(bounds, &parameters, &self.driver, requisite) {
+                return Err(Error::Differs { id: id.to_string(), what });
+            }
+            self.volumes.limit(&id, record.bytes)?;
+            return Ok(CreateVolumeResponse { volume: Some(record.volume(&id, &self.driver)) });
         }
         let hosts = match parameters.placement {
             Placement::Anywhere => Vec::new(),
@@ -111,6 +113,7 @@ impl Controller {
         let record = Record::new(&request.name, bounds.first_size(), parameters, hosts);
         self.budget(&shelf)?.allow(0, record.bytes)?;
         locked.make(&id, &record)?;
+        self.volumes.limit(&id, record.bytes)?;
         tracing::info!(%id, bytes = record.bytes, "a folder is made");
         Ok(CreateVolumeResponse { volume: Some(record.volume(&id, &self.driver)) })
     }
@@ -121,7 +124,12 @@ impl Controller {
             id => id?,
         };
         let _turn = self.turns.take(&[id.folder()])?;
-        self.volumes.open(id.volume())?.lock()?.discard(&id)?;
+        let shelf = self.volumes.open(id.volume())?;
+        let locked = shelf.lock()?;
+        locked.discard(&id)?;
+        if let Err(error) = self.volumes.limit(&id, 0) {
+            tracing::info!(%id, %error, "the upkeep will remove the limit");
+        }
         tracing::info!(%id, "a folder is deleted");
         self.upkeep.empty_trash_soon();
         Ok(Empty {})
@@ -143,6 +151,7 @@ impl Controller {
             locked.store(&id, &record)?;
             tracing::info!(%id, bytes, "a folder is expanded");
         }
+        self.volumes.limit(&id, bytes)?;
         Ok(ControllerExpandVolumeResponse { capacity_bytes: signed(bytes), node_expansion_required: false })
     }
 

@@ -1,4 +1,4 @@
-//! The controller's work in the background: it brings folders to new bricks, and removes the contents of deleted ones.
+//! The controller's work in the background: it brings folders to new bricks, keeps their limits, and removes the contents of deleted ones.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
@@ -19,7 +19,9 @@ pub(super) struct Upkeep {
 
 impl Upkeep {
     pub(super) fn start(volumes: &Arc<Volumes>) -> Self {
-        Self { trash: repeat(volumes, Shelf::empty_trash), _visits: repeat(volumes, Shelf::visit_folders) }
+        let visit =
+            |volumes: &Volumes, shelf: &Shelf| shelf.visit_folders().and_then(|()| volumes.follow_records(shelf));
+        Self { trash: repeat(volumes, |_, shelf| shelf.empty_trash()), _visits: repeat(volumes, visit) }
     }
 
     pub(super) fn empty_trash_soon(&self) {
@@ -29,12 +31,12 @@ impl Upkeep {
 }
 
 /// Does `job` on every volume: now, after each pause, and when the result is sent to.
-fn repeat(volumes: &Arc<Volumes>, job: fn(&Shelf) -> Result<()>) -> SyncSender<()> {
+fn repeat(volumes: &Arc<Volumes>, job: fn(&Volumes, &Shelf) -> Result<()>) -> SyncSender<()> {
     let (volumes, (wake, woken)) = (Arc::clone(volumes), mpsc::sync_channel(1));
     std::thread::spawn(move || {
         loop {
             for volume in &volumes.names {
-                if let Err(error) = volumes.open(volume).and_then(|shelf| job(&shelf)) {
+                if let Err(error) = volumes.open(volume).and_then(|shelf| job(&volumes, &shelf)) {
                     tracing::warn!(volume, %error, "upkeep is put off");
                 }
             }

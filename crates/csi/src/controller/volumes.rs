@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use mortar_client::getspec::{GetspecOptions, VolfileServer};
+use mortar_client::getspec::{GetspecError, GetspecOptions, VolfileServer};
 use mortar_mount::options::source::PORT;
 use mortar_rpc::Endpoint;
 use mortar_wire::volfile::Volfile;
@@ -47,12 +47,18 @@ impl Volumes {
     }
 
     pub(super) fn hosts_with_copies(&self, volume: &str) -> Result<Vec<String>> {
+        Ok(hosts_with_copies(&Volfile::parse(&self.fetch(volume)?)?))
+    }
+
+    /// What the first server that answers has for a volfile's key.
+    pub(super) fn fetch(&self, key: &str) -> std::result::Result<String, GetspecError> {
         let endpoint =
             |server: &String| Endpoint::Host { host: server.trim_matches(['[', ']']).to_owned(), port: PORT };
-        let options = GetspecOptions::new(self.servers.iter().map(endpoint).collect(), volume);
-        let server = self.runtime.block_on(VolfileServer::connect(options))?;
-        let volfile = Volfile::parse(&server.volfile().borrow())?;
-        Ok(hosts_with_copies(&volfile))
+        let options = GetspecOptions::new(self.servers.iter().map(endpoint).collect(), key);
+        self.runtime.block_on(async {
+            let server = VolfileServer::connect(options).await?;
+            Ok(server.volfile().borrow().to_string())
+        })
     }
 
     /// For the end of the process. Calls that are under way must not go on in the bare mount points, so those go too.

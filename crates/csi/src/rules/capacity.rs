@@ -1,4 +1,4 @@
-//! Sizes without quotas: what a claim gets, whether a volume has room for it, and what a node reports.
+//! Sizes: what a claim gets, whether a volume has room for it, and what a node reports.
 
 use crate::error::{Error, Result};
 use crate::spec::{CapacityRange, VolumeUsage};

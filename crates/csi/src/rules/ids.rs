@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 use crate::error::{Error, Result, required};
 
 /// Where the folders lie in a volume.
-pub(crate) const FOLDERS: &str = "csi/volumes";
+pub(crate) const FOLDERS: &str = mortar_api::quota::CLAIM_FOLDERS;
 
 /// The longest name of a volume or a folder. With both, an id stays within the specification's 128 bytes.
 const WORD_BYTES_MAX: usize = 63;

@@ -1,6 +1,7 @@
 //! The driver for Kubernetes, called over its sockets as the kubelet and the sidecars call it.
 
 mod controller;
+mod limits;
 mod node;
 mod requests;
 mod site;
@@ -28,5 +29,12 @@ fn a_node_answers_as_the_specification_demands() {
 fn two_nodes_write_one_volume_while_their_drivers_are_killed() {
     if needs::met("two_nodes_write_one_volume_while_their_drivers_are_killed", &needs::QUICK_LAB) {
         cluster::must(two_nodes::write_together());
+    }
+}
+
+#[test]
+fn a_claim_has_its_size_on_a_volume_with_quota() {
+    if needs::met("a_claim_has_its_size_on_a_volume_with_quota", &needs::QUICK_LAB) {
+        cluster::must(limits::are_kept());
     }
 }

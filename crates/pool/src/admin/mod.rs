@@ -59,6 +59,7 @@ use axum::Router;
 
 pub(crate) use doors::keep_doors;
 pub(crate) use listener::{PeerListener, serve_peers, serve_unix};
+pub(crate) use quota::change as change_quota;
 pub(crate) use rotation::keep_keys;
 use routing::REQUEST_BYTES_MAX;
 pub(crate) use volume_locks::VolumeLocks;

@@ -24,7 +24,7 @@ use super::volume::changed;
 use crate::members::node::{Node, refusal_error};
 use crate::mortard::Mortard;
 use crate::quota::AskBrick;
-use crate::quota::rounds::RunRound;
+use crate::quota::rounds::{Rounds, RunRound};
 use crate::quota::survey::{self, NoFolder, Survey};
 
 /// How long a command waits until the bricks follow it, and how often it looks.
@@ -32,7 +32,11 @@ const FOLLOWED_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
-    let router = route(router, |mortard, request: ChangeQuota| async move { change(&mortard, request).await });
+    let router =
+        route(
+            router,
+            |mortard, request: ChangeQuota| async move { change(&mortard.node, &mortard.rounds, request).await },
+        );
     let router = route(router, |mortard, request: ListLimits| async move { list(&mortard.node, &request).await });
     route(router, |mortard, request: GetSizes| async move { sizes(&mortard.node, &request).await })
 }
@@ -58,8 +62,7 @@ async fn started(node: &Node, name: &str, counts: bool) -> Result<Volume, Error>
     Ok(volume)
 }
 
-async fn change(mortard: &Mortard, request: ChangeQuota) -> Result<Changed, Error> {
-    let node = &mortard.node;
+pub(crate) async fn change(node: &Node, rounds: &Rounds, request: ChangeQuota) -> Result<Changed, Error> {
     let counts = !matches!(request.action, QuotaAction::Enable { .. } | QuotaAction::Disable);
     let volume = started(node, &request.volume, counts).await?;
     let write = |change| node.write(Command::ChangeQuota { volume: volume.name.clone(), change });
@@ -93,7 +96,7 @@ async fn change(mortard: &Mortard, request: ChangeQuota) -> Result<Changed, Erro
             let survey = survey_until(node, &volume, id.subject, |survey| survey.enforces(0, unit, Some(hard))).await;
             if volume.subvolumes() > 1 {
                 // The sets have their shares even if one fails right after this command.
-                mortard.rounds.run(node, &RunRound { volume: volume.name.clone(), limits: vec![id] }).await;
+                rounds.run(node, &RunRound { volume: volume.name.clone(), limits: vec![id] }).await;
             }
             (applied, survey.doubts(&volume, 1).into_iter().chain(below_use(&limit, &survey)).collect())
         }
@@ -235,10 +238,10 @@ async fn list(node: &Node, request: &ListLimits) -> Result<LimitList, Error> {
     for (at, (_, former_path, limit)) in rows.into_iter().enumerate() {
         match survey.path(at).or_else(|| survey.silent(&volume).map(|_| &former_path[..])) {
             Some(path) => {
-                limits.push(ListedLimit { path: path.to_owned(), bounds: limit.map(bounds), used: survey.used(at) })
+                limits.push(ListedLimit { path: path.to_owned(), bounds: limit.map(bounds), used: survey.used(at) });
             }
             None => {
-                warnings.push(format!("The folder {former_path} was removed. Remove its limit, too, or set it again."))
+                warnings.push(format!("The folder {former_path} was removed. Remove its limit, too, or set it again."));
             }
         }
     }

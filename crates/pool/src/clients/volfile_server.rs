@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::BytesMut;
+use mortar_api::access::Rights;
 use mortar_logic::guard;
 use mortar_logic::pool::{PoolConfig, Volume, fence};
 use mortar_rpc::Procedure;
@@ -28,6 +29,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::clients::callbacks::FETCHSPEC;
+use crate::clients::claims;
 use crate::clients::door::{self, TurnedAway, WaitingRoom};
 use crate::clients::getspec;
 use crate::clients::gluster_quorum::GlusterClients;
@@ -38,6 +40,7 @@ use crate::clients::witness;
 use crate::members::node::Node;
 use crate::members::raft::View;
 use crate::members::resolve;
+use crate::quota::rounds::Rounds;
 use crate::volgen::{self, Trust};
 
 /// What DUMP lists, in glusterd's order and by its names.
@@ -77,6 +80,7 @@ pub(crate) struct VolfileServer {
     connections: Mutex<HashMap<ClientId, Weak<Connection>>>,
     unaware: Arc<GlusterClients>,
     arbiter: ThinArbiter,
+    rounds: Arc<Rounds>,
     /// See [`keys::CUT_OFF`].
     is_cut_off: AtomicBool,
 }
@@ -88,10 +92,11 @@ impl VolfileServer {
         waiting: Arc<WaitingRoom>,
         unaware: Arc<GlusterClients>,
         arbiter: ThinArbiter,
+        rounds: Arc<Rounds>,
     ) -> Arc<Self> {
         let (view, connections) = (node.watch_view(), Mutex::default());
         let is_cut_off = AtomicBool::new(node.may_be_outvoted());
-        Arc::new(Self { node, portmap, waiting, view, connections, unaware, arbiter, is_cut_off })
+        Arc::new(Self { node, portmap, waiting, view, connections, unaware, arbiter, rounds, is_cut_off })
     }
 
     /// Tells every connection to fetch its volfile again, whenever a volume or the keys in volfiles change, until dropped.
@@ -186,9 +191,16 @@ impl VolfileServer {
         if let Some(volume) = guarded {
             Box::pin(door::let_in(node, &self.waiting, volume, &visitor, asked)).await?;
         }
-        let only_reads = || {
-            guarded.and_then(|volume| state.guard(volume)?.judge(&visitor)).is_some_and(|pass| pass.rights().read_only)
-        };
+        let rights = || guarded.and_then(|volume| state.guard(volume)?.judge(&visitor)).map(|pass| pass.rights());
+        let only_reads = || rights().is_some_and(|rights| rights.read_only);
+        if let Some(words) = key.strip_prefix(claims::SERVICE) {
+            let volume = concerned.filter(|volume| volume.has_quota()).ok_or(Errno::ENOENT)?;
+            let has_all_rights = rights().is_none_or(|rights| rights == Rights::default());
+            if trust == Trust::Untrusted && !(has_all_rights && claims::admits_root(node, volume, &client.peer).await) {
+                return Err(Errno::EPERM.into());
+            }
+            return Ok(Box::pin(claims::answer(node, &self.rounds, volume, words, &client.peer)).await?);
+        }
         if let Some(words) = key.strip_prefix(witness::SERVICE) {
             // A client that changes nothing has no reason to fence a brick.
             if words.contains('/') && only_reads() {
@@ -451,6 +463,7 @@ mod tests {
             Arc::default(),
             Arc::new(GlusterClients::new(Arc::clone(&node))),
             ThinArbiter::new(node, mortard.supervisor.ports()),
+            Arc::default(),
         );
         let listener = Listener::bind_tcp(fixture::ANY_PORT).expect("listens");
         let address = listener.local_address().expect("has one");

@@ -37,10 +37,10 @@ pub(crate) struct RunRound {
 internal_operation!(RunRound, "internal/quota/round" -> Vec<String>);
 
 /// The rounds that this node runs, by the volume's id.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Rounds(Mutex<HashMap<Uuid, Arc<OfVolume>>>);
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct OfVolume {
     /// Locked while a round runs.
     last: tokio::sync::Mutex<LastRound>,
@@ -48,7 +48,7 @@ struct OfVolume {
     late: Mutex<HashSet<String>>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct LastRound {
     ballot: u64,
     began: Option<Instant>,
