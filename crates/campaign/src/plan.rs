@@ -210,15 +210,14 @@ impl<'a> Schedule<'a> {
                 if settings.layout.is_empty() { Layout::value_variants() } else { &settings.layout }.to_vec();
             self.layouts.shuffle(chance);
         }
-        let setup = Setup {
+        Setup {
             layout: self.layouts.remove(0),
             fs: settings.fs.unwrap_or_else(|| pick(chance, &FileSystem::USUAL)),
             sharded: settings.sharded.unwrap_or_else(|| chance.random_bool(0.4)),
             glusterfs: settings.glusterfs.unwrap_or_else(|| chance.random_bool(0.25)),
             acl: settings.acl.unwrap_or_else(|| chance.random_bool(0.5)),
             quota: settings.quota.unwrap_or_else(|| chance.random_bool(0.5)),
-        };
-        Setup { quota: setup.quota && !setup.sharded, ..setup }
+        }
     }
 
     /// Takes the first pair from the deck that suits the setup.

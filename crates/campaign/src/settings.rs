@@ -47,7 +47,7 @@ pub struct Settings {
     /// Whether the volume is sharded
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub(crate) sharded: Option<bool>,
-    /// Whether a volume that is not sharded has quota
+    /// Whether a volume has quota
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub(crate) quota: Option<bool>,
     /// Whether GlusterFS's client is one of the hosts

@@ -1,5 +1,6 @@
 //! What all parts of the layer work with.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ pub(crate) struct Layer {
     pub(crate) lock_term: Mutex<LockTerm>,
     /// Held for reading by the turns that a sole client takes without the bricks' lock.
     pub(crate) unlocked_turns: Arc<tokio::sync::RwLock<()>>,
+    /// The last change of a piece was told of limits of quota.
+    pub(crate) has_limits: AtomicBool,
     pub(crate) fds: Fds,
     pub(crate) directories: Directories,
     pub(crate) permit: Permit,
@@ -49,6 +52,7 @@ impl Layer {
             newest: before.map(|before| Arc::clone(&before.newest)).unwrap_or_default(),
             lock_term: Mutex::default(),
             unlocked_turns: Arc::default(),
+            has_limits: AtomicBool::new(false),
             fds: Fds::default(),
             permit: Permit::default(),
             sweeper: before.map(|before| before.sweeper.successor()).unwrap_or_default(),

@@ -1,8 +1,8 @@
 //! A brick: the simulated disk under the real layers of locks and promises, and the sessions of its clients.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mortar_brick::locks::Locks;
@@ -19,6 +19,7 @@ use tokio::sync::{Notify, watch};
 use crate::faults::LostReplies;
 use crate::lead::Lead;
 use crate::link::{LinkOptions, Role};
+use crate::quota::Meter;
 use crate::standstill::Standstill;
 
 /// The op-version that clients of GlusterFS 10 announce.
@@ -48,6 +49,7 @@ pub struct Brick {
     /// The disk had yet to be filled when the last process began.
     pub(crate) was_filling: AtomicBool,
     make_lead: Mutex<Option<MakeLead>>,
+    meter: OnceLock<Arc<Meter>>,
     /// Set while replies of the lead are lost.
     pub(crate) lost_replies: Mutex<Option<LostReplies>>,
 }
@@ -112,6 +114,7 @@ impl Brick {
             is_in_service: AtomicBool::new(true),
             was_filling: AtomicBool::new(false),
             make_lead: Mutex::default(),
+            meter: OnceLock::new(),
             lost_replies: Mutex::default(),
         };
         brick.start();
@@ -157,7 +160,10 @@ impl Brick {
             if self.lists_changes {
                 self.disk.mark_listed_changes();
             }
-            let inner = Arc::clone(&self.disk) as Arc<dyn Fops>;
+            let inner: Arc<dyn Fops> = match self.meter.get().inspect(|meter| meter.start()) {
+                Some(meter) => Arc::clone(meter) as _,
+                None => Arc::clone(&self.disk) as _,
+            };
             let locks = Locks::new(inner, format!("sim:/{}", self.id), &Config::default());
             let options = upcall::UpcallOptions {
                 inodes_max: PROMISES_MAX,
@@ -179,6 +185,13 @@ impl Brick {
             process.lead = Some(with_role(make()));
         }
         *self.make_lead.lock() = Some(Box::new(make));
+    }
+
+    /// Starts the brick anew, with quota.
+    pub(crate) fn meter(&self, meter: Arc<Meter>) {
+        assert!(self.meter.set(meter).is_ok(), "a brick has one meter");
+        self.kill(false);
+        self.start();
     }
 
     /// Ends the brick after a run. This breaks the reference cycle between the brick and its lead.

@@ -22,6 +22,7 @@ mod managed;
 pub mod net;
 pub mod pair;
 pub mod plant;
+mod quota;
 mod replicas;
 pub mod rules;
 pub mod run;

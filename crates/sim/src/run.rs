@@ -25,7 +25,7 @@ use crate::net::Net;
 use crate::replicas::{Replicas, handles, heal_now_and_then, heal_to_the_end, may_have_gaps};
 use crate::scenario::{FAULTS_MS, FaultSet, RECOVERY_MS, Scenario, Setup};
 use crate::trace::Trace;
-use crate::{growth, sets};
+use crate::{growth, quota, sets};
 
 /// No operation takes longer once faults are over and connections are back.
 const OPERATION_MS_MAX: u64 = 10_000;
@@ -67,6 +67,7 @@ pub fn run(setup: &Setup) -> Report {
     let failure = runtime.block_on(async {
         let play = async {
             match setup.scenario {
+                _ if setup.quota => quota::play(setup, &trace).await,
                 Scenario::Distribute => growth::play(setup, &trace).await,
                 Scenario::Witness | Scenario::TwoByTwo | Scenario::TwoByThree => sets::play(setup, &trace).await,
                 _ if setup.rule.is_some() || setup.managed => sets::play(setup, &trace).await,

@@ -126,6 +126,8 @@ pub struct Setup {
     pub patient: bool,
     /// Clients play this rule instead of the scenario's own work.
     pub rule: Option<Rule>,
+    /// Writers fill a limit instead of the scenario's own work.
+    pub quota: bool,
     pub with_text: bool,
 }
 
@@ -150,6 +152,7 @@ impl Setup {
         sharded: false,
         patient: false,
         rule: None,
+        quota: false,
         with_text: false,
     };
 
@@ -175,6 +178,10 @@ impl Setup {
         let loses_unsynced = faults.cuts_power() || caches && faults.may_refuse();
         if (rule.is_some() || managed) && !has_sets {
             Some("--rule, --managed and --sharded need a scenario with replica sets")
+        } else if self.quota && (!has_sets || scenario == Scenario::Witness || faults.cuts_power() || faults.pause) {
+            Some(
+                "--quota needs replica sets without a witness, and syncs nothing: leave out power-cut, blackout and pause",
+            )
         } else if patient && rule.is_none() {
             Some("--patient needs --rule")
         } else if rule.is_some_and(|rule| !rule.syncs()) && loses_unsynced {

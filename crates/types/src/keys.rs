@@ -220,8 +220,10 @@ pub const USED_SPARE_ROOM: &str = ANSWERED;
 /// On a change that a brick has refused with EDQUOT: another copy has made it, so this one may exceed a limit a little.
 pub const FOLLOWS: &str = "mortar.follows";
 /// On a change: a brick whose shares of limits may be out of date may leave the judgement to the other copies. With EDQUOT:
-/// it does.
+/// it does, and this is the ballot of its last round.
 pub const DEFERS: &str = "mortar.defers";
+/// On an XATTROP of a sharded file's size: fail with EDQUOT unless the file could get this length.
+pub const GROWS_TO: &str = "mortar.grows-to";
 /// On LINK and MKDIR: it is the first step of a rename, so it adds nothing to the limits above both names. On RENAME: it
 /// takes a directory's rename back, which no limit refuses.
 pub const RENAMES: &str = "mortar.renames";

@@ -116,7 +116,8 @@ impl<'a> Changes<'a> {
             self.syncing.change_list.note(gfid);
         }
         // A file counts for its owner, and not at all if its mode and an xattr make it a link file.
-        let counted = (request.effect() != Effect::Marks).then(|| self.quota.size(ctx, gfid)).flatten();
+        let may_count = request.effect() != Effect::Marks || super::quota::sharded_size(request).is_some();
+        let counted = may_count.then(|| self.quota.size(ctx, gfid)).flatten();
         (self.tree.inodes.get(gfid).changing(), counted)
     }
 

@@ -7,9 +7,10 @@ use std::os::fd::AsFd;
 
 use mortar_logic::distribute::linkto;
 use mortar_logic::quota::{Entry, NameKey, Owner, Tally};
+use mortar_logic::shard::Totals;
 use mortar_sys::{Loc, at, xattr};
 use mortar_types::Gfid;
-use mortar_types::keys::XATTR_DHT_LINKTO;
+use mortar_types::keys::{XATTR_DHT_LINKTO, XATTR_SHARD_FILE_SIZE};
 use rustix::fs::Stat;
 
 use crate::tree::Tree;
@@ -78,13 +79,19 @@ impl CountedFile {
     }
 }
 
-/// What one name of an inode other than a directory counts. A link file stands for a file that counts elsewhere.
+/// What one name of an inode other than a directory counts. A link file stands for a file that counts elsewhere,
+/// and the base of a sharded file for all its pieces.
 pub(crate) fn worth(loc: Loc<'_>, stat: &Stat) -> Tally {
     let has_target = || xattr::get(loc, XATTR_DHT_LINKTO.as_bytes()).is_ok_and(|target| target.is_some());
     if stat.st_mode == S_IFREG | linkto::MODE && has_target() {
         return Tally::NOTHING;
     }
-    Tally::file(if is_regular(stat) { stat.st_size.unsigned_abs() } else { 0 })
+    let of_pieces = || Totals::decode(&xattr::get_array::<32>(loc, XATTR_SHARD_FILE_SIZE.as_bytes()).ok()??);
+    Tally::file(if is_regular(stat) {
+        of_pieces().map_or_else(|| stat.st_size.unsigned_abs(), Totals::bytes)
+    } else {
+        0
+    })
 }
 
 pub(crate) const fn owner(stat: &Stat) -> Owner {

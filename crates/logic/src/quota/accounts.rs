@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use mortar_api::quota::{ASKED_MAX, Collected, FolderUse, LimitId, Share, Subject, Unit};
-use mortar_types::Gfid;
+use mortar_types::{Dict, Errno, Failure, Gfid, Value, keys};
 
 use super::account::{Account, Fit, Heard};
 use super::ledger::{Entry, Ledger, NameKey, Owner, Tally, amount};
@@ -36,6 +36,12 @@ pub enum Asker {
 }
 
 impl Asker {
+    pub fn of(xdata: Option<&Dict>) -> Self {
+        let marks = [(keys::FOLLOWS, Self::Follower), (keys::ANSWERED, Self::Answered), (keys::DEFERS, Self::OfCopies)];
+        let mark = marks.into_iter().find(|(key, _)| xdata.is_some_and(|xdata| xdata.contains(key)));
+        mark.map_or(Self::Client, |(_, asker)| asker)
+    }
+
     /// Whether the change counts as made already, whatever this brick says.
     pub const fn has_grace(self) -> bool {
         matches!(self, Self::Answered | Self::Follower)
@@ -81,10 +87,23 @@ pub enum Denial {
     /// Ask again when [`Accounts::is_answered`], or after [`Accounts::go_on_alone`].
     Wait,
     Exceeds,
-    /// The daemon is silent, so the other copies may have given this set's share away.
-    Defers,
+    /// The daemon is silent, so the other copies may have given this set's share away. With the last ballot here.
+    Defers(u64),
     /// A directory would move into a limit, and no brick knows its whole size.
     Crosses,
+}
+
+impl Denial {
+    pub fn failure(self) -> Failure {
+        match self {
+            Self::Wait => Errno::EAGAIN.into(),
+            Self::Exceeds => Errno::EDQUOT.into(),
+            Self::Defers(ballot) => {
+                Failure { errno: Errno::EDQUOT, xdata: Some(Dict::new().with(keys::DEFERS, Value::Uint(ballot))) }
+            }
+            Self::Crosses => Errno::EXDEV.into(),
+        }
+    }
 }
 
 /// A change's wait for rounds. It ends with [`Accounts::withdraw`].
@@ -223,8 +242,9 @@ impl Accounts {
                 None => needs.push((id, need)),
             }
         }
-        if self.is_daemon_silent && self.terms.sets > 1 && demand.asker == Asker::OfCopies && !needs.is_empty() {
-            return Err(Denial::Defers);
+        let defers = self.is_daemon_silent && self.terms.sets > 1 && demand.asker == Asker::OfCopies;
+        if defers && let Some(ballot) = needs.iter().map(|(id, _)| self.accounts[id].ballot).max() {
+            return Err(Denial::Defers(ballot));
         }
         self.check(&needs, demand.asker, wish)?;
         let is_near = self.reserve(&limits, &needs)

@@ -14,6 +14,8 @@ pub enum Notice {
     Near,
     /// The change has moved something under other limits.
     Crossed,
+    /// From the shard layer: the bricks judge a file's growth apart from its data.
+    Late,
 }
 
 impl Notice {
@@ -36,6 +38,7 @@ impl Notice {
             None => Self::Unlimited,
             Some(0) => Self::Near,
             Some(1) => Self::Crossed,
+            Some(4) => Self::Late,
             Some(number) => Self::Far(number),
         }
     }
@@ -45,6 +48,7 @@ impl Notice {
             Self::Unlimited => return,
             Self::Near => 0,
             Self::Crossed => 1,
+            Self::Late => 4,
             Self::Far(number) => number,
         };
         xdata.get_or_insert_default().set(keys::LIMITED, Value::Uint(number));

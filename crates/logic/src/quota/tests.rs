@@ -134,7 +134,7 @@ fn a_copy_whose_daemon_is_silent_defers_and_then_needs_a_round() {
     let append = |brick: &mut Brick, asker| brick.append(MIB, asker, &mut Wish::default()).map(drop);
     brick.accounts.note_silence(true);
     let ends = [Asker::OfCopies, Asker::Follower, Asker::Client].map(|asker| append(&mut brick, asker));
-    assert_eq!(ends, [Err(Denial::Defers), Ok(()), Ok(())]);
+    assert_eq!(ends, [Err(Denial::Defers(1)), Ok(()), Ok(())]);
     brick.accounts.note_silence(false);
     assert_eq!(append(&mut brick, Asker::OfCopies), Err(Denial::Wait));
 }

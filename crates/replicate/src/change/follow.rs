@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use mortar_set::all_children::Replies;
 use mortar_set::children::Children;
-use mortar_types::{ChildSet, Dict, Errno, Outcome, Reply, Request, SubvolId, Value, keys};
+use mortar_types::{ChildSet, Errno, Outcome, Reply, Request, SubvolId, Value, keys};
 
 /// Sends a change to `targets`. Those that say EDQUOT make it after all if one of `good` with contents has made it.
 pub(super) async fn send_and_follow<F>(
@@ -21,19 +21,25 @@ where
     let send = |to, key| children.each(to, move |id| call(marked(request, key), id));
     let has_limits = children.has_limits.load(Ordering::Relaxed);
     let mut replies = send(targets, has_limits.then_some(keys::DEFERS)).await;
-    let tells_of_limits = |id| matches!(&replies[id], Some(Ok(reply)) if has(reply.xdata(), keys::LIMITED));
+    let tells_of_limits =
+        |id| matches!(&replies[id], Some(Ok(reply)) if reply.xdata().is_some_and(|it| it.contains(keys::LIMITED)));
     if !has_limits && targets.iter().any(tells_of_limits) {
         children.has_limits.store(true, Ordering::Relaxed);
     }
+    if refusing_of(&replies).is_empty() {
+        return replies;
+    }
     let deciding = children.with_contents(good);
     let is_made = |replies: &Replies| deciding.iter().any(|id| matches!(replies[id], Some(Ok(_))));
-    let [refusing, deferring] = refusals(&replies);
-    if !deferring.is_empty() && !is_made(&replies) && deciding.iter().all(|id| deferring[id] || !refusing[id]) {
+    let (refusing, ballots) = (refusing_of(&replies), replies.map(|_, reply| deferral(reply.as_ref())));
+    let all_defer = !is_made(&replies) && deciding.iter().all(|id| ballots[id].is_some() || !refusing[id]);
+    if all_defer && let Some(latest) = deciding.iter().filter_map(|id| ballots[id]).max() {
         cov_mark::hit!(all_copies_defer);
-        let mut again = Box::pin(send(deferring, None)).await;
-        deferring.iter().for_each(|id| replies[id] = again[id].take());
+        let judges = ballots.select(|_, ballot| *ballot == Some(latest));
+        let mut again = Box::pin(send(judges, None)).await;
+        judges.iter().for_each(|id| replies[id] = again[id].take());
     }
-    let [refusing, _] = refusals(&replies);
+    let refusing = refusing_of(&replies);
     if !refusing.is_empty() && is_made(&replies) {
         cov_mark::hit!(copy_follows_beyond_its_limit);
         let mut again = Box::pin(send(refusing, Some(keys::FOLLOWS))).await;
@@ -42,18 +48,13 @@ where
     replies
 }
 
-/// The copies that have said EDQUOT, and those of them that only defer to the others.
-fn refusals(replies: &Replies) -> [ChildSet; 2] {
-    [false, true].map(|must_defer| {
-        replies.select(|_, reply| {
-            matches!(reply, Some(Err(failure))
-                if failure.errno == Errno::EDQUOT && (!must_defer || has(failure.xdata.as_ref(), keys::DEFERS)))
-        })
-    })
+fn refusing_of(replies: &Replies) -> ChildSet {
+    replies.select(|_, reply| matches!(reply, Some(Err(failure)) if failure.errno == Errno::EDQUOT))
 }
 
-fn has(xdata: Option<&Dict>, key: &str) -> bool {
-    xdata.is_some_and(|xdata| xdata.contains(key))
+/// The ballot of the last round, from a copy that defers to the others.
+fn deferral(reply: Option<&Outcome<Reply>>) -> Option<u64> {
+    reply?.as_ref().err()?.xdata.as_ref()?.get_u64(keys::DEFERS)
 }
 
 fn marked(request: &Request, key: Option<&'static str>) -> Request {

@@ -4,8 +4,10 @@
 //! dies in between, the change was not answered, and its bytes are [`leftovers`].
 
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 
 use futures::future::join_all;
+use mortar_logic::quota::Notice;
 use mortar_types::fop::{ChangeReply, Discard, Fallocate, Fsync, Read, ReadReply, Statfs, Write, WriteReply, Zerofill};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC, O_SYNC};
 use mortar_types::{Errno, Failure, Fd, Gfid, Outcome, Reply, Request, Value, keys};
@@ -52,7 +54,11 @@ pub(super) async fn write(target: Target<'_>, mut request: Write) -> Outcome<Rep
         sync_size(target).await?;
     }
     let written = u32::try_from(written.end - written.start).map_err(|_| Errno::EINVAL)?;
-    Ok(WriteReply { written, pre, post: target.whole(&after), is_synced: false, xdata: None }.into())
+    let mut xdata = None;
+    if target.layer.has_limits.load(Ordering::Relaxed) {
+        Notice::Late.tell(&mut xdata);
+    }
+    Ok(WriteReply { written, pre, post: target.whole(&after), is_synced: false, xdata }.into())
 }
 
 /// Writes at the request's offset. Returns where the bytes are, and the new base.
@@ -110,6 +116,9 @@ async fn is_stored(target: Target<'_>, range: &Range<u64>, data: &[u8]) -> Outco
 /// Writes the pieces. Fails only if nothing was written at `offset`.
 async fn write_at(target: Target<'_>, base: &Base, offset: u64, request: &Write) -> Outcome<Progress> {
     let range = geometry::range(offset, request.data.len() as u64).ok_or(Errno::EFBIG)?;
+    if range.end > base.size() && target.layer.has_limits.load(Ordering::Relaxed) {
+        target.check_room(range.end).await?;
+    }
     let build = |span: Span, gfid, fd| {
         let from = (span.start - offset) as usize;
         let data = request.data.slice(from..from + span.bytes as usize);
@@ -171,6 +180,8 @@ pub(super) async fn change_range(target: Target<'_>, request: Request) -> Outcom
     } else if keeps_size && range.end > last_piece_end {
         // The size tells which pieces a file has, so pieces beyond it could not be found for their removal.
         return Err(Errno::EOPNOTSUPP.into());
+    } else if !keeps_size && range.end > base.size() && geometry.pieces(&range).nth(1).is_some() {
+        target.check_room(range.end).await?;
     }
     let build = |Span { offset, bytes: size, .. }, gfid, fd| match &request {
         Request::Fallocate(r) => Fallocate { gfid, fd, offset, size, flags: r.flags, xdata: None }.into(),
@@ -253,6 +264,11 @@ fn record(target: Target<'_>, span: Span, found: &PieceReply, done: &mut Progres
         Reply::ChangeReply(reply) => (&reply.pre, &reply.post, span.bytes),
         _ => return Err(Errno::EPROTO.into()),
     };
+    let is_limited = Notice::of(found.reply.xdata()) != Notice::Unlimited;
+    // A base outside all limits says nothing of the other files.
+    if is_limited || span.index > 0 && matches!(found.reply, Reply::WriteReply(_)) {
+        target.layer.has_limits.store(is_limited, Ordering::Relaxed);
+    }
     let blocks = post.blocks.wrapping_sub(pre.blocks).cast_signed();
     target.file.memory.lock().piece_changed(span.index, found.piece, blocks, time_of(target.ctx));
     if span.index > 0 {

@@ -10,8 +10,8 @@
 use std::sync::Arc;
 
 use mortar_types::fop::{Fxattrop, Xattrop, XattropOp};
-use mortar_types::keys::XATTR_SHARD_FILE_SIZE;
-use mortar_types::{Belief, Context, Errno, Exclusivity, Outcome};
+use mortar_types::keys::{GROWS_TO, XATTR_SHARD_FILE_SIZE};
+use mortar_types::{Belief, Context, Dict, Errno, Exclusivity, Outcome, Value};
 use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard};
 
 use super::base::Target;
@@ -122,9 +122,16 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
+    /// Fails with EDQUOT if a limit keeps the file from growing to `end`. Otherwise the pieces would take bytes that no
+    /// size counts.
+    pub(crate) async fn check_room(self, end: u64) -> Outcome<()> {
+        let xdata = Some(Dict::new().with(GROWS_TO, Value::Uint(end)));
+        self.xattrop(XattropOp::AddArray64, Totals::default(), xdata).await.map(drop)
+    }
+
     /// Adds to the xattr, and returns its new value.
     pub(crate) async fn add_totals(self, more: Totals) -> Outcome<Totals> {
-        let totals = self.xattrop(XattropOp::AddArray64, more).await?;
+        let totals = self.xattrop(XattropOp::AddArray64, more, None).await?;
         self.layer.files.stored(self.file, totals);
         Ok(totals)
     }
@@ -159,13 +166,13 @@ impl<'a> Target<'a> {
         Ok(SizeTurn { target: self, holder: holder(term), base: self.fresh_base().await?, _locks: locks })
     }
 
-    async fn xattrop(self, op: XattropOp, totals: Totals) -> Outcome<Totals> {
+    async fn xattrop(self, op: XattropOp, totals: Totals, xdata: Option<Dict>) -> Outcome<Totals> {
         let (child, root) = (&self.layer.child, as_root(self.ctx));
         let (gfid, fd, dict) = (self.file.gfid, self.fd, Some(totals.to_dict()));
         let outcome = if fd.is_anonymous() {
-            child.fop(&root, Xattrop { gfid, op, dict, xdata: None }).await
+            child.fop(&root, Xattrop { gfid, op, dict, xdata }).await
         } else {
-            child.fop(&root, Fxattrop { gfid, fd, op, dict, xdata: None }).await
+            child.fop(&root, Fxattrop { gfid, fd, op, dict, xdata }).await
         };
         let decoded = outcome.and_then(|reply| {
             let value = reply.dict.as_ref().and_then(|dict| dict.get_bytes(XATTR_SHARD_FILE_SIZE));
@@ -198,7 +205,7 @@ impl SizeTurn<'_> {
         // An empty file has no blocks, whatever error the count has gathered.
         let blocks = if size == 0 { 0 } else { before.blocks.saturating_add(owed) };
         let mut totals = Totals { size: i64::try_from(size).map_err(|_| Errno::EFBIG)?, blocks };
-        let replaced = self.target().xattrop(XattropOp::GetAndSet, totals).await;
+        let replaced = self.target().xattrop(XattropOp::GetAndSet, totals, None).await;
         {
             let mut memory = target.file.memory.lock();
             // After any failure but a refusal, the blocks may have been stored.

@@ -144,6 +144,7 @@ fn tell(arguments: &Arguments, seed: u64, failure: &str, told: usize) {
         (setup.managed, " --managed"),
         (setup.sharded, " --sharded"),
         (setup.patient, " --patient"),
+        (setup.quota, " --quota"),
     ];
     let plant = flags.iter().filter(|(is_set, _)| *is_set).fold(plant, |text, (_, flag)| text + flag);
     let plant = if let Some(rule) = setup.rule { format!("{plant} --rule {}", rule.name()) } else { plant };
@@ -236,6 +237,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             "--busy" => arguments.setup.busy = true,
             "--drafts" => arguments.setup.drafts = true,
             "--patient" => arguments.setup.patient = true,
+            "--quota" => arguments.setup.quota = true,
             "--folders" => arguments.setup.folders = true,
             "--unlisted" => arguments.setup.unlisted = true,
             "--managed" => arguments.setup.managed = true,

@@ -6,6 +6,7 @@ mod freeze;
 mod growth;
 mod managed;
 mod pairs;
+mod quota;
 mod rules;
 mod seeds;
 mod sets;

@@ -65,6 +65,8 @@ pub(super) struct Forecast {
     writable: WritableFiles,
     /// A reply has told of a limit. Bricks keep room below limits only for the bytes that a mount can queue.
     has_limits: bool,
+    /// See [`Notice::Late`].
+    limits_are_late: bool,
     /// Users or groups may have limits, so a file may not fit its new owner.
     limits_owners: bool,
     /// Advances with every recall. A reply is not learned from if its request was sent in an earlier epoch.
@@ -100,6 +102,7 @@ impl Default for Forecast {
             written: None,
             writable: WritableFiles::default(),
             has_limits: false,
+            limits_are_late: false,
             limits_owners: false,
             epoch: Epoch::default(),
         }
@@ -404,7 +407,8 @@ impl Forecast {
         let gfid = request.gfid;
         let end = request.offset.checked_add(written.into()).filter(|end| *end <= FILE_BYTES_MAX)?;
         // A hole counts against a limit.
-        if self.has_limits && self.size(gfid).is_none_or(|size| request.offset > size) {
+        let must_reach = if self.limits_are_late { end } else { request.offset };
+        if self.has_limits && self.size(gfid).is_none_or(|size| must_reach > size) {
             return None;
         }
         let range = request.offset..end;

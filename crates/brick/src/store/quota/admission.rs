@@ -5,13 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
 use mortar_logic::quota::{Admission, Asker, Demand, Denial, Entry, Owner, Tally, Wish};
+use mortar_logic::shard::{self, Totals};
 use mortar_sys::Loc;
-use mortar_types::fop::{Link, Rename, Statfs, StatfsReply, Write, setattr_valid};
+use mortar_types::fop::{Link, Rename, Statfs, StatfsReply, Write, XattropOp, setattr_valid};
 use mortar_types::open_flags::O_APPEND;
-use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
+use mortar_types::{Context, Effect, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
 use tokio::time::Instant;
 
-use super::counting::entry;
+use super::counting::{entry, holds_pieces};
 use super::{Meter, Quota};
 use crate::store::fops::new_entry::new_group;
 use crate::tree::resolve;
@@ -37,7 +38,9 @@ impl Quota {
     /// # Errors
     /// EDQUOT. EXDEV for a directory that cannot be moved into a limit, so that `mv` copies it.
     pub(crate) async fn admit(&self, ctx: &Context, request: &Request) -> Outcome<Option<Admitted>> {
-        let meter = (request.effect().is_change() && !ctx.is_internal()).then(|| self.meter.load_full()).flatten();
+        let may_add =
+            request.effect().is_change() && (request.effect() != Effect::Marks || sharded_size(request).is_some());
+        let meter = (may_add && !ctx.is_internal()).then(|| self.meter.load_full()).flatten();
         let Some((demand, meter)) = meter.and_then(|meter| Some((meter.demand(ctx, request)?, meter))) else {
             return Ok(None);
         };
@@ -68,6 +71,16 @@ impl Quota {
         }
         reply
     }
+}
+
+/// What an XATTROP does to the size of a sharded file.
+pub(crate) fn sharded_size(request: &Request) -> Option<(XattropOp, Totals)> {
+    let (op, dict) = match request {
+        Request::Xattrop(r) => (r.op, r.dict.as_ref()?),
+        Request::Fxattrop(r) => (r.op, r.dict.as_ref()?),
+        _ => return None,
+    };
+    Some((op, Totals::decode(dict.get_bytes(keys::XATTR_SHARD_FILE_SIZE)?)?))
 }
 
 impl Admitted {
@@ -103,14 +116,8 @@ impl Meter {
                 accounts.admit(demand, &mut waiting.wish)
             });
             match judged {
-                Ok(admission) => return Ok(admission),
-                Err(Denial::Exceeds) => return Err(Errno::EDQUOT.into()),
-                Err(Denial::Defers) => {
-                    let xdata = Some(Dict::new().with(keys::DEFERS, Value::Int(1)));
-                    return Err(Failure { errno: Errno::EDQUOT, xdata });
-                }
-                Err(Denial::Crosses) => return Err(Errno::EXDEV.into()),
                 Err(Denial::Wait) => self.await_round(demand.asker, &mut waiting.wish).await,
+                judged => return judged.map_err(Denial::failure),
             }
         }
     }
@@ -146,6 +153,7 @@ impl Meter {
         let in_directory = |parent| Demand { places: vec![parent], ..Demand::default() };
         let demand = match request {
             Request::Mknod(r) if has(keys::INTERNAL_FOP) && r.mode & 0o7777 == linkto::MODE => return None,
+            Request::Mkdir(r) if shard::is_own_name(r.parent, &r.name) => return None,
             // The other sets get a directory after the one that checks the parent's layout.
             Request::Mkdir(r) if is_step || sets > 1 && !has(keys::PREOP_PARENT_KEY) => in_directory(r.parent),
             Request::Mkdir(r) => self.new_name(r.parent, &r.name, Tally::DIRECTORY)?,
@@ -168,15 +176,15 @@ impl Meter {
             Request::CopyFileRange(r) => {
                 self.growth(self.file_of(r.gfid_out, r.fd_out)?, r.offset_out.checked_add(r.size.into())?)
             }
+            Request::Xattrop(r) => self.resize_base(r.gfid, request)?,
+            Request::Fxattrop(r) => self.resize_base(self.file_of(r.gfid, r.fd)?, request)?,
             _ => return None,
         };
-        let asker = match (has(keys::FOLLOWS), has(keys::ANSWERED)) {
-            (true, _) => Asker::Follower,
-            (false, true) => Asker::Answered,
-            (false, false) if has(keys::DEFERS) => Asker::OfCopies,
-            (false, false) => Asker::Client,
-        };
-        Some(Demand { asker, ..demand })
+        if demand.places.iter().copied().any(holds_pieces) {
+            // Which limits are above the file is known only at its base.
+            return Some(Demand { lacks_places: true, ..Demand::default() });
+        }
+        Some(Demand { asker: Asker::of(request.xdata()), ..demand })
     }
 
     /// An fd stands for its file, whichever gfid the request names.
@@ -250,6 +258,14 @@ impl Meter {
         let offset = if flags & O_APPEND != 0 { size()? } else { request.offset };
         let end = if request.data.is_empty() { 0 } else { offset.checked_add(request.data.len() as u64)? };
         Some(self.growth(open.inode.gfid, end))
+    }
+
+    fn resize_base(&self, gfid: Gfid, request: &Request) -> Option<Demand> {
+        let (op, totals) = sharded_size(request)?;
+        let kept =
+            if op == XattropOp::GetAndSet { 0 } else { self.file(&self.tree.inodes.get(gfid)).worth.used().bytes };
+        let asked = request.xdata().and_then(|xdata| xdata.get_u64(keys::GROWS_TO));
+        Some(self.growth(gfid, asked.unwrap_or_else(|| kept.saturating_add_signed(totals.size))))
     }
 
     /// For a file that gets at least this length.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use mortar_logic::quota::{Entry, NameKey, Ticket};
+use mortar_logic::shard::{MARKERS, PIECES};
 use mortar_sys::Loc;
 use mortar_types::{Context, EntryName, Gfid};
 use parking_lot::{MappedMutexGuard, MutexGuard};
@@ -123,12 +124,20 @@ pub(super) fn entry(loc: Loc<'_>, stat: &Stat) -> Entry {
     if !is_dir(stat) {
         return Entry::File(worth(loc, stat), owner(stat));
     }
-    gfid_of(loc).ok().flatten().map_or(Entry::Nothing, |gfid| Entry::Directory { gfid, number: stat.st_ino })
+    let gfid = gfid_of(loc).ok().flatten().filter(|gfid| !holds_pieces(*gfid));
+    gfid.map_or(Entry::Nothing, |gfid| Entry::Directory { gfid, number: stat.st_ino })
+}
+
+/// These directories count nothing, and neither do their files.
+pub(super) fn holds_pieces(directory: Gfid) -> bool {
+    [PIECES, MARKERS].contains(&directory)
 }
 
 impl Recording {
     fn record(&self, place: Place, was: Entry, now: Entry, is_new: bool) {
-        self.meter.with(|accounts| accounts.record(place, [was, now], is_new, self.by_client));
+        if !holds_pieces(place.0) {
+            self.meter.with(|accounts| accounts.record(place, [was, now], is_new, self.by_client));
+        }
     }
 
     fn remove(&self, place: Place, found: &Found) {

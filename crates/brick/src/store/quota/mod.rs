@@ -25,6 +25,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
 use crate::tree::Tree;
+pub(crate) use admission::sharded_size;
 pub(crate) use counting::{NamesCounted, SizeCounted};
 
 /// A store's quota. While it is off, a change costs one atomic load here.

@@ -105,6 +105,7 @@ impl Forecast {
         }
         let limits = outcome.as_ref().map_or(Notice::Unlimited, |reply| Notice::of(reply.xdata()));
         self.has_limits |= limits != Notice::Unlimited;
+        self.limits_are_late |= limits == Notice::Late;
         if matches!(limits, Notice::Near | Notice::Crossed) {
             return;
         }
