@@ -47,6 +47,8 @@ pub struct Children {
     pub layer: String,
     /// A child has told of a limit of quota.
     pub has_limits: AtomicBool,
+    /// A child that has found a limit reached before the others, and until when that counts.
+    pub strict: Mutex<Option<(SubvolId, Instant)>>,
 }
 
 /// The generation of the children at some moment, if all were up.
@@ -100,8 +102,19 @@ impl Children {
             all.select(|id, _| id.0 >= first)
         });
         let up = RwLock::new(all.select(|_, child| child.heard_of.load(Ordering::Acquire)));
-        let (power_cut, revoked_at, has_limits) = Default::default();
-        Self { all, up, generation: AtomicU64::new(1), power_cut, revoked_at, quorum, arbiters, layer, has_limits }
+        let (power_cut, revoked_at, has_limits, strict) = Default::default();
+        Self {
+            all,
+            up,
+            generation: AtomicU64::new(1),
+            power_cut,
+            revoked_at,
+            quorum,
+            arbiters,
+            layer,
+            has_limits,
+            strict,
+        }
     }
 
     #[expect(clippy::len_without_is_empty, reason = "a set has at least one child")]

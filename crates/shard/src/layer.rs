@@ -32,7 +32,7 @@ pub(crate) struct Layer {
     pub(crate) lock_term: Mutex<LockTerm>,
     /// Held for reading by the turns that a sole client takes without the bricks' lock.
     pub(crate) unlocked_turns: Arc<tokio::sync::RwLock<()>>,
-    /// The last change of a piece was told of limits of quota.
+    /// The bricks have told of limits of quota, and not since that there are none.
     pub(crate) has_limits: AtomicBool,
     pub(crate) fds: Fds,
     pub(crate) directories: Directories,

@@ -13,7 +13,7 @@ pub(super) fn adopted(volume: &Volume) -> Option<Finding> {
     let about = |verdict, text: &str| Finding::new(verdict, Topic::Option, of_volume(volume), text);
     volume.has_quota().then(|| match check_fit(volume, &volume.options) {
         Ok(()) => about(Verdict::Note, "Its limits are kept. Mortar counts the lengths of files, so holes count too.")
-            .advise("Afterwards 'mortar status' names the folders that are full."),
+            .advise("They can be exceeded until all its hosts are adopted. Then 'mortar status' names the folders that are full."),
         Err(refusal) => about(Verdict::Stop, &refusal.to_string())
             .advise(format!("If you can do without it: gluster volume quota {} disable", volume.name)),
     })

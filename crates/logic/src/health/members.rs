@@ -117,6 +117,13 @@ fn unhealed(observed: &Observation<'_>, node: Uuid) -> &'static str {
 /// The finding for a member whose daemon is down. Its bricks may still run, but the local node cannot tell.
 fn without_daemon(observed: &Observation<'_>, member: &Member) -> Finding {
     let name = &*member.hostname;
+    if member.is_left_to_glusterfs() {
+        return Finding {
+            effect: Some("Mortar does not see its bricks, which GlusterFS serves".to_owned()),
+            remedies: vec![remedy_on(name, &["mortar", "adopt"], "on one host after the other")],
+            ..finding(&faults::NODE_DOWN, name, format!("{name} is not adopted"))
+        };
+    }
     let (working, stopped) = bricks::volumes_on(observed, member.uuid);
     let effect = volumes_without(&working, &stopped).map(|volumes| {
         format!(

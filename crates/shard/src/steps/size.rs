@@ -8,6 +8,7 @@
 //! The bricks take the lock from a client that is paused. The rest of its turn is then refused, and it begins another.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use mortar_types::fop::{Fxattrop, Xattrop, XattropOp};
 use mortar_types::keys::{GROWS_TO, XATTR_SHARD_FILE_SIZE};
@@ -174,6 +175,9 @@ impl<'a> Target<'a> {
         } else {
             child.fop(&root, Fxattrop { gfid, fd, op, dict, xdata }).await
         };
+        if outcome.as_ref().is_err_and(|failure| failure.errno == Errno::EDQUOT) {
+            self.layer.has_limits.store(true, Ordering::Relaxed);
+        }
         let decoded = outcome.and_then(|reply| {
             let value = reply.dict.as_ref().and_then(|dict| dict.get_bytes(XATTR_SHARD_FILE_SIZE));
             value.and_then(|value| Totals::decode(value)).ok_or_else(|| Errno::EIO.into())

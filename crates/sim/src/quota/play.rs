@@ -131,7 +131,8 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
     let faults =
         Faults { scenario, set, bricks: bricks.clone(), links, clients, movers, witness: None, stage, rng: rng.fork() };
     // A copy that has lost both its daemon and its replicas can only judge by its old share.
-    let daemons_fail = daemons.fail(rng.fork(), if set.may_lose_copies() { 0 } else { FAULTS_MS });
+    let daemons_fail =
+        daemons.fail(rng.fork(), if set.may_lose_copies() && scenario.sets() > 1 { 0 } else { FAULTS_MS });
     let working = try_join_all(writers.iter().map(|writer| writer.work(&writers, rng.fork(), &over)));
     let failing = async {
         tokio::join!(faults.run(FAULTS_MS), daemons_fail);

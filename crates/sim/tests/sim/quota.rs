@@ -19,6 +19,7 @@ fn a_limit_holds_while_daemons_die_in_turn() {
 #[test]
 fn a_limit_holds_while_copies_are_away() {
     cov_mark::check!(copy_follows_beyond_its_limit);
+    cov_mark::check!(strict_copy_refuses_for_all);
     for scenario in [Scenario::Replicate2, Scenario::Arbiter, Scenario::TwoByTwo, Scenario::TwoByThree] {
         check(scenario, "kill,partition,disk,spikes");
     }

@@ -33,15 +33,16 @@ fn adopted_with_limits() -> Result<()> {
     }
     client.ok("rmdir /var/spool/v/gone && mv /var/spool/v/home /var/spool/v/users")?;
     says(&site, "gfs1", "adopt --check", 0, "Its limits are kept")?;
-    for host in ["gfs1", "gfs2"] {
-        site.adopt(host)?;
-        writers.go_on()?;
-    }
+    site.adopt("gfs1")?;
+    writers.go_on()?;
+    quota::says(gfs1, "(mortar status; true)", "gfs2 is not adopted")?;
+    site.adopt("gfs2")?;
+    writers.go_on()?;
     let rows = "/users 30.0MB 80%(24.0MB) 4.0MB 26.0MB No No /users/anna 10.0MB 50%(5.0MB) 4.0MB 6.0MB No No";
     quota::says(gfs1, "gluster volume quota v list | xargs", rows)?;
     quota::says(gfs1, "gluster volume quota v list-objects | xargs", "/users/anna 500 80%(400) 1 1 498")?;
     quota::says(client, "! (head -c 7M /dev/zero > /var/spool/v/users/anna/new)", "Disk quota exceeded")?;
-    says(&site, "gfs1", "release --check", 0, "gluster volume quota v limit-usage /users/anna 10485760 50")?;
+    quota::says(gfs1, "(mortar release --check; true)", "gluster volume quota v limit-usage /users/anna 10485760 50")?;
     for host in ["gfs1", "gfs2"] {
         site.release(host, &["v"])?;
     }
