@@ -28,6 +28,9 @@ fn programs_send_few_messages() -> Result<()> {
     let run = |step| {
         kolab.ok(&format!("mkdir -p {SPOOL}/w && cd {SPOOL}/w && bash {} {step} && stat -f .", script.display()))
     };
+    // A new mount is not yet the sole client, and how many commits fall into that time depends on the disk.
+    run("sqlite_journal")?;
+    kolab.ok(&format!("mv {SPOOL}/w {SPOOL}/first"))?;
     for (step, units, limit) in COUNTS {
         let messages = Messages::count(kolab, lab.host("gfs1"))?;
         run(step)?;
