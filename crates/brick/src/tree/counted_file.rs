@@ -18,7 +18,7 @@ use crate::tree::gfid2path;
 use crate::tree::resolve::{S_IFREG, is_regular, link_count};
 
 /// A name: its directory, and its hash.
-pub(crate) type Place = (Gfid, NameKey);
+pub(crate) type NamePlace = (Gfid, NameKey);
 
 #[derive(Debug)]
 pub(crate) struct CountedFile {
@@ -29,7 +29,7 @@ pub(crate) struct CountedFile {
     /// What each name counts.
     pub(crate) worth: Tally,
     pub(crate) owner: Owner,
-    pub(crate) names: Vec<Place>,
+    pub(crate) names: Vec<NamePlace>,
     /// How many further names it has. Notes give way on a full inode, and old bricks have none.
     pub(crate) unknown_names: u64,
     /// How many changes under way may give it a name.
@@ -54,10 +54,10 @@ impl CountedFile {
     }
 
     /// Reads the file at `loc`. `found_at`: one of its names, if the caller knows one.
-    pub(crate) fn read(tree: &Tree, period: u64, (loc, stat): (Loc<'_>, &Stat), found_at: Option<Place>) -> Self {
+    pub(crate) fn read(tree: &Tree, period: u64, (loc, stat): (Loc<'_>, &Stat), found_at: Option<NamePlace>) -> Self {
         // One link is the handle.
         let count = link_count(stat).saturating_sub(1);
-        let mut names: Vec<Place> = found_at.into_iter().collect();
+        let mut names: Vec<NamePlace> = found_at.into_iter().collect();
         if (names.len() as u64) < count {
             let noted = gfid2path::list(loc).unwrap_or_default().into_iter().filter(|(parent, name)| {
                 let found = tree.open_dir(*parent).and_then(|dir| at::stat(dir.as_fd(), name.as_bytes()));

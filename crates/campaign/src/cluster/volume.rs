@@ -52,7 +52,7 @@ impl Cluster {
         self.volume("start", "")?;
         self.await_whole(self.settings.patience())?;
         if self.setup.quota {
-            for words in ["enable", "limit-usage / 1TB", "limit-objects / 10000000"] {
+            for words in ["enable", "limit-usage / 1PB", "limit-objects / 10000000"] {
                 self.volume("quota", words)?;
             }
         }

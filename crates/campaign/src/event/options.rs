@@ -31,7 +31,7 @@ pub(super) fn of_mounts(stage: &Stage) -> Result<()> {
 }
 
 pub(super) fn of_jobs(stage: &Stage) -> Result<()> {
-    let mut limits = ["500GB", "1TB"].into_iter().cycle();
+    let mut limits = ["500TB", "1PB"].into_iter().cycle();
     toggle(stage, || {
         if stage.cluster.setup.quota {
             // A lower limit voids all shares. The command is refused while a whole replica set is away.

@@ -55,7 +55,7 @@ pub(super) enum Heard {
 }
 
 #[derive(Debug)]
-pub(super) struct Account {
+pub(super) struct LimitAccount {
     unit: Unit,
     pub(super) bounds: Bounds,
     sets: usize,
@@ -81,7 +81,7 @@ pub(super) struct Account {
     pub(super) ended: u64,
 }
 
-impl Account {
+impl LimitAccount {
     pub(super) fn new(unit: Unit, bounds: Bounds, sets: usize) -> Self {
         Self {
             unit,

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use mortar_api::quota::{ASKED_MAX, Collected, FolderUse, LimitId, Share, Subject, Unit};
 use mortar_types::{Dict, Errno, Failure, Gfid, Value, keys};
 
-use super::account::{Account, Fit, Heard};
+use super::account::{Fit, Heard, LimitAccount};
 use super::ledger::{Entry, Ledger, NameKey, Owner, Tally, amount};
 use super::notice::{LimitedSpace, Notice};
 use super::terms::{QuotaTerms, parse_line, print_line};
@@ -68,7 +68,7 @@ pub struct Demand {
     pub former_owner: Option<Owner>,
 }
 
-/// A change that may be made. Its room is reserved until [`Accounts::release`].
+/// A change that may be made. Its room is reserved until [`QuotaAccounts::release`].
 #[derive(Debug)]
 pub struct Admission {
     reserved: Vec<(LimitId, i128)>,
@@ -84,7 +84,7 @@ impl Admission {
 /// Why a change may not be made now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Denial {
-    /// Ask again when [`Accounts::is_answered`], or after [`Accounts::go_on_alone`].
+    /// Ask again when [`QuotaAccounts::is_answered`], or after [`QuotaAccounts::go_on_alone`].
     Wait,
     Exceeds,
     /// The daemon is silent, so the other copies may have given this set's share away. With the last ballot here.
@@ -106,7 +106,7 @@ impl Denial {
     }
 }
 
-/// A change's wait for rounds. It ends with [`Accounts::withdraw`].
+/// A change's wait for rounds. It ends with [`QuotaAccounts::withdraw`].
 #[derive(Default, Debug)]
 pub struct Wish {
     /// For each limit: the need, and the highest ballot before it was known.
@@ -131,17 +131,17 @@ impl Wish {
 
 /// One brick's ledger and limits.
 #[derive(Debug)]
-pub struct Accounts {
+pub struct QuotaAccounts {
     pub ledger: Ledger,
     terms: QuotaTerms,
-    accounts: HashMap<LimitId, Account>,
+    accounts: HashMap<LimitId, LimitAccount>,
     wanted: BTreeSet<LimitId>,
     limits_owners: bool,
     is_daemon_silent: bool,
     must_recall: bool,
 }
 
-impl Accounts {
+impl QuotaAccounts {
     /// `stored`: the last result of [`Self::to_store`] before the brick's start.
     pub fn new(terms: QuotaTerms, stored: &str) -> Self {
         let (ledger, accounts, wanted, limits_owners, is_daemon_silent, must_recall) = Default::default();
@@ -158,7 +158,7 @@ impl Accounts {
     pub fn change_terms(&mut self, terms: QuotaTerms) {
         self.accounts.retain(|id, _| terms.limits.contains_key(id));
         for (id, bounds) in &terms.limits {
-            let account = self.accounts.entry(*id).or_insert_with(|| Account::new(id.unit, *bounds, terms.sets));
+            let account = self.accounts.entry(*id).or_insert_with(|| LimitAccount::new(id.unit, *bounds, terms.sets));
             account.change_terms(*bounds, terms.sets);
         }
         self.limits_owners = terms.limits.keys().any(|id| folder_of(id).is_none());
@@ -168,7 +168,7 @@ impl Accounts {
     /// Says whether the daemon has been silent for [`super::round::SILENCE`]. Rounds may have run without this brick since.
     pub fn note_silence(&mut self, is_silent: bool) {
         if std::mem::replace(&mut self.is_daemon_silent, is_silent) && !is_silent {
-            self.accounts.values_mut().for_each(Account::doubt);
+            self.accounts.values_mut().for_each(LimitAccount::doubt);
         }
     }
 
@@ -305,7 +305,7 @@ impl Accounts {
         is_any_near
     }
 
-    fn update<T>(&mut self, id: LimitId, change: impl FnOnce(&mut Account, Tally) -> T) -> Option<T> {
+    fn update<T>(&mut self, id: LimitId, change: impl FnOnce(&mut LimitAccount, Tally) -> T) -> Option<T> {
         let total = self.total(id);
         let account = self.accounts.get_mut(&id)?;
         let result = change(account, total);
@@ -333,7 +333,7 @@ impl Accounts {
     pub fn go_on_alone(&mut self, wish: &mut Wish) {
         wish.rounds = ROUNDS_MAX;
         for (id, ..) in &wish.awaited {
-            self.accounts.entry(*id).and_modify(Account::go_on_alone);
+            self.accounts.entry(*id).and_modify(LimitAccount::go_on_alone);
         }
     }
 
@@ -358,7 +358,7 @@ impl Accounts {
 
     /// Wants a round for each limit that lacks a share, or whose round may have died.
     pub fn want_rounds(&mut self) {
-        let is_due = |account: &Account| account.lacks_share() || account.is_in_round;
+        let is_due = |account: &LimitAccount| account.lacks_share() || account.is_in_round;
         let due = self.accounts.iter().filter(|(id, account)| is_due(account) && self.total(**id).is_counted());
         let due: Vec<LimitId> = due.map(|(id, _)| *id).collect();
         self.wanted.extend(due);

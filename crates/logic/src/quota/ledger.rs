@@ -131,13 +131,13 @@ impl NameKey {
 
 /// A change that has begun and is not recorded yet.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Ticket(u64);
+pub struct ChangeTicket(u64);
 
 /// Is told what each folder, user and group gains by a change.
 pub(super) type Gains<'a> = &'a mut dyn FnMut(Subject, Tally);
 
 #[derive(Debug)]
-struct Row {
+struct DirectoryRow {
     /// The root is its own parent.
     parent: Gfid,
     number: u64,
@@ -153,22 +153,22 @@ struct Row {
 struct Listing {
     seen: HashMap<NameKey, Entry>,
     /// Once all names are read: the first ticket that was given out after that.
-    ended_at: Option<Ticket>,
+    ended_at: Option<ChangeTicket>,
 }
 
 /// See the module's description. Every row's parent has a row.
 #[derive(Debug)]
 pub struct Ledger {
-    rows: HashMap<Gfid, Row>,
+    rows: HashMap<Gfid, DirectoryRow>,
     /// Pairs of a parent and a subdirectory.
     children: BTreeSet<(Gfid, Gfid)>,
     /// The bytes of each user and group that has any.
     owned: HashMap<Subject, i128>,
     to_list: Vec<Gfid>,
     listings: HashMap<Gfid, Listing>,
-    ended_listings: VecDeque<(Ticket, Gfid)>,
-    under_way: BTreeSet<Ticket>,
-    next_ticket: Ticket,
+    ended_listings: VecDeque<(ChangeTicket, Gfid)>,
+    under_way: BTreeSet<ChangeTicket>,
+    next_ticket: ChangeTicket,
     is_in_doubt: bool,
 }
 
@@ -178,7 +178,7 @@ impl Default for Ledger {
         Self {
             rows: HashMap::from([(
                 Gfid::ROOT,
-                Row { parent: Gfid::ROOT, number: 0, own, total: own, owned: Vec::new() },
+                DirectoryRow { parent: Gfid::ROOT, number: 0, own, total: own, owned: Vec::new() },
             )]),
             children: BTreeSet::new(),
             owned: HashMap::new(),
@@ -186,7 +186,7 @@ impl Default for Ledger {
             listings: HashMap::new(),
             ended_listings: VecDeque::new(),
             under_way: BTreeSet::new(),
-            next_ticket: Ticket(0),
+            next_ticket: ChangeTicket(0),
             is_in_doubt: false,
         }
     }
@@ -231,7 +231,7 @@ impl Ledger {
     }
 
     /// To be called before a change touches the disk.
-    pub fn begin(&mut self) -> Ticket {
+    pub fn begin(&mut self) -> ChangeTicket {
         let ticket = self.next_ticket;
         self.next_ticket.0 += 1;
         self.under_way.insert(ticket);
@@ -239,7 +239,7 @@ impl Ledger {
     }
 
     /// To be called when the change is recorded.
-    pub fn end(&mut self, ticket: Ticket) {
+    pub fn end(&mut self, ticket: ChangeTicket) {
         let was_under_way = self.under_way.remove(&ticket);
         debug_assert!(was_under_way, "a change ends once");
         self.close_listings();
@@ -369,7 +369,7 @@ impl Ledger {
     }
 
     fn add_owned(&mut self, directory: Gfid, owner: Owner, bytes: i128, gains: Gains) {
-        let Some(Row { owned, .. }) = self.rows.get_mut(&directory).filter(|_| bytes != 0) else { return };
+        let Some(DirectoryRow { owned, .. }) = self.rows.get_mut(&directory).filter(|_| bytes != 0) else { return };
         match owned.binary_search_by_key(&owner, |(owner, _)| *owner) {
             Ok(at) if owned[at].1 == -bytes => _ = owned.remove(at),
             Ok(at) => owned[at].1 += bytes,
@@ -425,7 +425,7 @@ impl Ledger {
             None => {
                 // A new one is listed too: a client may have filled it before this record.
                 let own = Tally { uncounted: (!is_new).into(), ..Tally::DIRECTORY };
-                self.rows.insert(gfid, Row { parent, number, own, total: own, owned: Vec::new() });
+                self.rows.insert(gfid, DirectoryRow { parent, number, own, total: own, owned: Vec::new() });
                 self.to_list.push(gfid);
                 own
             }
@@ -436,7 +436,8 @@ impl Ledger {
 
     /// Removes a directory with all below it.
     fn remove(&mut self, directory: Gfid, gains: Gains) {
-        let Some(&Row { parent, total, .. }) = self.rows.get(&directory).filter(|_| !directory.is_root()) else {
+        let Some(&DirectoryRow { parent, total, .. }) = self.rows.get(&directory).filter(|_| !directory.is_root())
+        else {
             return;
         };
         self.add_totals(parent, -total, gains);

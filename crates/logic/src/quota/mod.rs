@@ -18,8 +18,8 @@ mod terms;
 #[cfg(test)]
 mod tests;
 
-pub use accounts::{Accounts, Admission, Asker, Demand, Denial, Wish};
-pub use ledger::{Entry, Ledger, NameKey, Owner, Tally, Ticket};
+pub use accounts::{Admission, Asker, Demand, Denial, QuotaAccounts, Wish};
+pub use ledger::{ChangeTicket, Entry, Ledger, NameKey, Owner, Tally};
 pub use notice::{LimitedSpace, Notice};
 pub use terms::{Bounds, QuotaTerms};
 

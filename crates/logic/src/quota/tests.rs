@@ -30,14 +30,14 @@ fn place(directory: u8, name: u8) -> (Gfid, NameKey) {
 
 /// A brick whose root holds one file, and that has counted it.
 struct Brick {
-    accounts: Accounts,
+    accounts: QuotaAccounts,
     bytes: u64,
     stored: String,
 }
 
 impl Brick {
     fn start(terms: QuotaTerms, bytes: u64, stored: String) -> Self {
-        let mut accounts = Accounts::new(terms, &stored);
+        let mut accounts = QuotaAccounts::new(terms, &stored);
         assert_eq!(accounts.ledger.begin_listing(), Some(Gfid::ROOT));
         accounts.ledger.see(place(0, 0), Entry::File(Tally::file(bytes), Owner::default()));
         accounts.ledger.end_listing(Gfid::ROOT);
@@ -222,7 +222,7 @@ struct Disk {
     ledger: Ledger,
     names: BTreeMap<(u8, u8), Entry>,
     /// Changes that are on the disk and not recorded: their tickets, and what they record.
-    under_way: Vec<(Ticket, Vec<Record>)>,
+    under_way: Vec<(ChangeTicket, Vec<Record>)>,
     /// The listing: its directory, the next name, and what it has read of the one before.
     listing: Option<(u8, u8, Entry)>,
 }

@@ -10,7 +10,7 @@ use mortar_logic::quota::round::{self, PULSE, SILENCE};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::meter::{LIMIT, Meter, State};
+use super::meter::{LIMIT, Meter, MeteredProcess};
 use crate::brick::Brick;
 use crate::scenario::Scenario;
 
@@ -32,7 +32,7 @@ pub(super) struct Daemons {
 }
 
 impl Daemon {
-    fn ask<T>(&self, question: impl FnOnce(&mut State) -> T) -> Option<T> {
+    fn ask<T>(&self, question: impl FnOnce(&mut MeteredProcess) -> T) -> Option<T> {
         (self.runs.load(Ordering::Relaxed) && self.brick.answers()).then(|| {
             let state = &mut *self.meter.state.lock();
             state.hear();
@@ -72,7 +72,7 @@ impl Daemons {
         tokio::join!(pulse, rounds);
     }
 
-    async fn ask<T>(&self, [from, to]: [&Daemon; 2], question: impl FnOnce(&mut State) -> T) -> Option<T> {
+    async fn ask<T>(&self, [from, to]: [&Daemon; 2], question: impl FnOnce(&mut MeteredProcess) -> T) -> Option<T> {
         let delay = self.rng.lock().between(1, 8);
         sleep(Duration::from_millis(delay)).await;
         from.runs.load(Ordering::Relaxed).then(|| to.ask(question)).flatten()

@@ -9,7 +9,7 @@ use mortar_api::quota::{LimitId, Unit};
 use mortar_fakes::disk::Disk;
 use mortar_logic::quota::round::SILENCE;
 use mortar_logic::quota::{
-    Accounts, Admission, Asker, Demand, Denial, Entry, NameKey, Owner, QuotaTerms, Tally, Wish, folder,
+    Admission, Asker, Demand, Denial, Entry, NameKey, Owner, QuotaAccounts, QuotaTerms, Tally, Wish, folder,
 };
 use mortar_types::{Context, Effect, Fops, Gfid, Outcome, Reply, Request};
 use parking_lot::Mutex;
@@ -24,11 +24,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(2);
 pub(crate) struct Meter {
     disk: Arc<Disk>,
     terms: QuotaTerms,
-    pub(super) state: Mutex<State>,
+    pub(super) state: Mutex<MeteredProcess>,
 }
 
-pub(super) struct State {
-    pub(super) accounts: Accounts,
+pub(super) struct MeteredProcess {
+    pub(super) accounts: QuotaAccounts,
     /// The shares, as they outlast the process.
     pub(super) stored: String,
     sizes: BTreeMap<Gfid, u64>,
@@ -36,7 +36,7 @@ pub(super) struct State {
     process: u64,
 }
 
-impl State {
+impl MeteredProcess {
     pub(super) fn hear(&mut self) {
         self.accounts.note_silence(self.heard.elapsed() >= SILENCE);
         self.heard = Instant::now();
@@ -54,11 +54,11 @@ fn place() -> (Gfid, NameKey) {
 
 impl Meter {
     pub(super) fn new(disk: Arc<Disk>, terms: QuotaTerms) -> Arc<Self> {
-        let (accounts, (stored, sizes, process)) = (Accounts::new(terms.clone(), ""), Default::default());
+        let (accounts, (stored, sizes, process)) = (QuotaAccounts::new(terms.clone(), ""), Default::default());
         Arc::new(Self {
             disk,
             terms,
-            state: Mutex::new(State { accounts, stored, sizes, heard: Instant::now(), process }),
+            state: Mutex::new(MeteredProcess { accounts, stored, sizes, heard: Instant::now(), process }),
         })
     }
 
@@ -66,7 +66,7 @@ impl Meter {
     pub(crate) fn start(&self) {
         let state = &mut *self.state.lock();
         state.sizes = self.disk.tree().nodes.iter().map(|(gfid, node)| (*gfid, node.data.len() as u64)).collect();
-        (state.accounts, state.heard) = (Accounts::new(self.terms.clone(), &state.stored), Instant::now());
+        (state.accounts, state.heard) = (QuotaAccounts::new(self.terms.clone(), &state.stored), Instant::now());
         state.process += 1;
         let entry = state.entry();
         let ledger = &mut state.accounts.ledger;

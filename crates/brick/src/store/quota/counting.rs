@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use mortar_logic::quota::{Entry, NameKey, Ticket};
+use mortar_logic::quota::{ChangeTicket, Entry, NameKey};
 use mortar_logic::shard::{MARKERS, PIECES};
 use mortar_sys::Loc;
 use mortar_types::{Context, EntryName, Gfid};
@@ -11,14 +11,14 @@ use parking_lot::{MappedMutexGuard, MutexGuard};
 use rustix::fs::Stat;
 
 use super::{Meter, Quota};
-use crate::tree::counted_file::{CountedFile, Place, owner, worth};
+use crate::tree::counted_file::{CountedFile, NamePlace, owner, worth};
 use crate::tree::inode::Inode;
 use crate::tree::resolve::{Parent, gfid_of, is_dir};
 
 /// A change under way.
 struct Recording {
     meter: Arc<Meter>,
-    ticket: Ticket,
+    ticket: ChangeTicket,
     by_client: bool,
 }
 
@@ -42,12 +42,12 @@ pub(crate) struct SizeCounted {
 
 struct Named<'a> {
     loc: Loc<'a>,
-    place: Place,
-    before: Option<Found>,
+    place: NamePlace,
+    before: Option<NamedInode>,
 }
 
 /// What a name leads to.
-struct Found {
+struct NamedInode {
     number: u64,
     /// As the disk has it. For a file with an `inode`, that inode's figure counts.
     entry: Entry,
@@ -113,7 +113,7 @@ impl Meter {
                 let now = || loc.stat().unwrap_or(stat);
                 drop(self.file_or(inode, || CountedFile::read(&self.tree, self.period, (loc, &now()), Some(place))));
             }
-            Found { number: stat.st_ino, entry: entry(loc, &stat), inode }
+            NamedInode { number: stat.st_ino, entry: entry(loc, &stat), inode }
         });
         Named { loc, place, before }
     }
@@ -134,13 +134,13 @@ pub(super) fn holds_pieces(directory: Gfid) -> bool {
 }
 
 impl Recording {
-    fn record(&self, place: Place, was: Entry, now: Entry, is_new: bool) {
+    fn record(&self, place: NamePlace, was: Entry, now: Entry, is_new: bool) {
         if !holds_pieces(place.0) {
             self.meter.with(|accounts| accounts.record(place, [was, now], is_new, self.by_client));
         }
     }
 
-    fn remove(&self, place: Place, found: &Found) {
+    fn remove(&self, place: NamePlace, found: &NamedInode) {
         let file = found.inode.as_ref().map(|inode| self.meter.file(inode));
         let Some(mut file) = file.filter(|file| file.number == Some(found.number)) else {
             return self.record(place, found.entry, Entry::Nothing, false);

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwapOption;
 use mortar_api::quota::FillingFolder;
-use mortar_logic::quota::{Accounts, QuotaTerms};
+use mortar_logic::quota::{QuotaAccounts, QuotaTerms};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
@@ -43,7 +43,7 @@ struct Meter {
     tree: Arc<Tree>,
     /// What inodes remember of another period is void.
     period: u64,
-    accounts: Mutex<Accounts>,
+    accounts: Mutex<QuotaAccounts>,
     /// Changes are recorded: none is under way that began without this meter.
     is_recording: AtomicBool,
     has_ended: AtomicBool,
@@ -77,7 +77,7 @@ impl Quota {
                 let meter = Arc::new(Meter {
                     tree: Arc::clone(&self.tree),
                     period: self.periods.fetch_add(1, Ordering::Relaxed),
-                    accounts: Mutex::new(Accounts::new(terms, &rounds::stored(&self.tree))),
+                    accounts: Mutex::new(QuotaAccounts::new(terms, &rounds::stored(&self.tree))),
                     is_recording: AtomicBool::new(false),
                     has_ended: AtomicBool::new(false),
                     work: Condvar::new(),
@@ -115,7 +115,7 @@ impl Meter {
     }
 
     /// Changes the accounts, and passes on what follows from that.
-    fn with<T>(&self, change: impl FnOnce(&mut Accounts) -> T) -> T {
+    fn with<T>(&self, change: impl FnOnce(&mut QuotaAccounts) -> T) -> T {
         let mut accounts = self.accounts.lock();
         let result = change(&mut accounts);
         if accounts.take_recall() {
