@@ -8,7 +8,8 @@ use mortar_logic::distribute::assign::{self, new_directory};
 use mortar_logic::distribute::crashed::Crashed;
 use mortar_logic::distribute::layout::{COMMIT_INVALID, Part};
 use mortar_logic::distribute::merge;
-use mortar_types::fop::{EntryReply, Lookup, LookupReply, Mkdir, Rename, RenameReply, Rmdir};
+use mortar_logic::quota::Moved;
+use mortar_types::fop::{EntryReply, Lookup, LookupReply, Mkdir, Rename, RenameReply, Rmdir, Statfs};
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, SubvolId, SubvolMap, Value, keys};
 use tokio::time::Instant;
 
@@ -306,9 +307,15 @@ impl DirectoryChanges {
             return Err(Errno::ESTALE.into());
         }
         let replaced = target.filter(|other| *other != gfid);
-        let renaming = rename_everywhere(ctx, &set, new_hashed, &request, gfid);
+        let renaming = rename_everywhere(ctx, &set, new_hashed, [&request; 2], gfid);
         let answer = match replaced {
-            None => renaming.await?,
+            None => match renaming.await {
+                Err(failure) if failure.errno == Errno::EXDEV => {
+                    Box::pin(move_into_limit(ctx, &set, new_hashed, &request, gfid)).await?
+                }
+                renamed => renamed?,
+            },
+            // Taking this rename back would not restore the replaced directory, so it enters no limit.
             Some(other) => {
                 let rmdir = Rmdir { parent: new.0, flags: 0, name: new.1.clone(), xdata: None };
                 let outcome = Box::pin(self.remove_ending_with(ctx, &set, new_hashed, &rmdir, other, renaming)).await;
@@ -353,18 +360,36 @@ async fn holder_of(
     }
 }
 
-/// Renames the directory `gfid` on all subvolumes, first where the new name belongs. When a subvolume fails, the others get the old
-/// name back. The caller holds the locks of both names.
-async fn rename_everywhere(
+/// Renames a directory that comes under a limit. Each subvolume takes its part from its own share. The first one must also
+/// have room for the whole, so that a directory that is too large does not move and come back.
+async fn move_into_limit(
     ctx: &Context,
     set: &Subvols,
     new_hashed: SubvolId,
     request: &Rename,
     gfid: Gfid,
 ) -> Outcome<RenameReply> {
+    let question = Statfs { gfid: Gfid::ROOT, xdata: Some(Dict::new().with(keys::MOVES, Value::Gfid(gfid))) };
+    let parts = set.broadcast(ctx, |_| true, &question).await;
+    let parts = parts.iter().filter_map(|(_, reply)| Moved::of(reply.as_ref()?.as_ref().ok()?.xdata.as_ref()));
+    let (mut first, mut others) = (request.clone(), request.clone());
+    parts.fold(Moved::default(), Moved::beside).tell(&mut first.xdata);
+    Moved::default().tell(&mut others.xdata);
+    rename_everywhere(ctx, set, new_hashed, [&first, &others], gfid).await
+}
+
+/// Renames the directory `gfid` on all subvolumes, `first` where the new name belongs. When a subvolume fails, the others get the old
+/// name back. The caller holds the locks of both names.
+async fn rename_everywhere(
+    ctx: &Context,
+    set: &Subvols,
+    new_hashed: SubvolId,
+    [first, request]: [&Rename; 2],
+    gfid: Gfid,
+) -> Outcome<RenameReply> {
     let root = &internal(ctx);
     let gone = |errno| matches!(errno, Errno::ENOENT | Errno::ESTALE);
-    let first = set.get(new_hashed).fop(ctx, request.clone()).await.map_err(|failure| match failure.errno {
+    let first = set.get(new_hashed).fop(ctx, first.clone()).await.map_err(|failure| match failure.errno {
         errno if gone(errno) => Errno::ESTALE.into(),
         _ => failure,
     })?;

@@ -62,6 +62,8 @@ pub struct Demand {
     /// The inode is about to leave `origins`, so the limits above them gain nothing.
     pub is_move: bool,
     pub is_of_directory: bool,
+    /// The client takes the directory's rename back if another set refuses its part.
+    pub is_revocable: bool,
     /// Of a file. It gains as much as all `places` together.
     pub owner: Option<Owner>,
     /// The file is only handed over to `owner`, by this one.
@@ -89,7 +91,7 @@ pub enum Denial {
     Exceeds,
     /// The daemon is silent, so the other copies may have given this set's share away. With the last ballot here.
     Defers(u64),
-    /// A directory would move into a limit, and no brick knows its whole size.
+    /// A directory would move into a limit, and might end up with two names if another set refused its part.
     Crosses,
 }
 
@@ -227,7 +229,7 @@ impl QuotaAccounts {
         let [limits, former] = self.limits_around(demand);
         let is_move = demand.is_move || demand.former_owner.is_some();
         let entered = limits.iter().filter(|id| !is_move || !former.contains(id));
-        if demand.is_of_directory && self.terms.sets > 1 && entered.clone().next().is_some() {
+        if demand.is_of_directory && !demand.is_revocable && self.terms.sets > 1 && entered.clone().next().is_some() {
             return Err(Denial::Crosses);
         }
         let is_blind = self.terms.is_arbiter && (is_move || !demand.origins.is_empty()) && !demand.asker.has_grace();

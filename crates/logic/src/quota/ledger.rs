@@ -35,6 +35,14 @@ impl Tally {
         Self { bytes: length.div_ceil(BLOCK_BYTES) as i128 * BLOCK_BYTES as i128, files: 1, ..Self::NOTHING }
     }
 
+    /// The room that this set's part of a directory needs if its client asks for `asked`. Every set has all directories,
+    /// so they need room only where they are asked for.
+    #[must_use]
+    pub fn at_least(self, asked: FolderUse) -> Self {
+        let [files, directories] = [asked.files, asked.directories].map(|it| i64::try_from(it).unwrap_or(i64::MAX));
+        Self { bytes: self.bytes.max(asked.bytes.into()), files: self.files.max(files), directories, ..self }
+    }
+
     pub(super) const fn of(&self, unit: Unit) -> i128 {
         match unit {
             Unit::Bytes => self.bytes,
@@ -216,6 +224,11 @@ impl Ledger {
     pub fn upwards(&self, directory: Gfid) -> impl Iterator<Item = Gfid> {
         let first = self.rows.contains_key(&directory).then_some(directory);
         std::iter::successors(first, |at| (!at.is_root()).then(|| self.rows[at].parent))
+    }
+
+    /// Whether a known directory is `folder`, or below it.
+    pub fn is_within(&self, directory: Gfid, folder: Gfid) -> bool {
+        self.upwards(directory).any(|above| above == folder)
     }
 
     /// The `count` subdirectories with the most bytes.

@@ -7,7 +7,7 @@
 //! | `accounts` | whether a brick may make a change: the ledger, the limits and its shares of them |
 //! | `account` | one brick's state of one limit |
 //! | `round` | how the room of a limit is shared among replica sets |
-//! | `notice` | what a brick tells clients of the limits above a change, and for `df` |
+//! | `notice` | what a brick tells clients of the limits above a change, for `df`, and for the move of a directory |
 
 mod account;
 mod accounts;
@@ -20,7 +20,7 @@ mod tests;
 
 pub use accounts::{Admission, Asker, Demand, Denial, QuotaAccounts, Wish};
 pub use ledger::{ChangeTicket, Entry, Ledger, NameKey, Owner, Tally};
-pub use notice::{LimitedSpace, Notice};
+pub use notice::{LimitedSpace, Moved, Notice};
 pub use terms::{Bounds, QuotaTerms};
 
 use mortar_api::quota::Subject;

@@ -106,3 +106,26 @@ impl LimitedSpace {
         }
     }
 }
+
+/// What a directory that moves into a limit brings along.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Moved(pub FolderUse);
+
+impl Moved {
+    pub fn of(xdata: Option<&Dict>) -> Option<Self> {
+        let numbers: [[u8; 8]; 3] = xdata?.get_bytes(keys::MOVES)?.as_chunks().0.try_into().ok()?;
+        let [bytes, files, directories] = numbers.map(u64::from_be_bytes);
+        Some(Self(FolderUse { bytes, files, directories }))
+    }
+
+    pub fn tell(self, xdata: &mut Option<Dict>) {
+        let numbers = [self.0.bytes, self.0.files, self.0.directories].map(u64::to_be_bytes);
+        xdata.get_or_insert_default().set(keys::MOVES, Value::ptr(numbers.as_flattened().to_vec()));
+    }
+
+    /// The parts of two replica sets together.
+    #[must_use]
+    pub fn beside(self, other: Self) -> Self {
+        Self(self.0.beside(other.0))
+    }
+}

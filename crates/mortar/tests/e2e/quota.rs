@@ -232,6 +232,42 @@ fn without_daemon() -> Result<()> {
 }
 
 #[test]
+fn a_directory_moves_into_a_limit_whole_or_not_at_all() {
+    if needs::met("a_directory_moves_into_a_limit_whole_or_not_at_all", &needs::LAB) {
+        must(directory_moves());
+    }
+}
+
+fn directory_moves() -> Result<()> {
+    let lab = volume(1, "replica 2 gfs1:/srv/gfs/a gfs1:/srv/gfs/b gfs1:/srv/gfs/c gfs1:/srv/gfs/d")?;
+    let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
+    // Unlike mv, this copies nothing after EXDEV.
+    let rename = |from, to| format!("cd /mnt/v && python3 -c 'import os; os.rename(\"{from}\", \"{to}\")'");
+    kolab.ok("cd /mnt/v && mkdir -p q few box/{1..9} && truncate -s 1M box/{a..t}")?;
+    for words in ["limit-usage /q 18MB", "limit-objects /few 30"] {
+        quota(&lab, words)?;
+    }
+    let times = kolab.ok("stat -c %y /mnt/v/{q,few}")?;
+    for too_small in ["q/box", "few/box"] {
+        says(kolab, &format!("! ({})", rename("box", too_small)), "Disk quota exceeded")?;
+    }
+    ensure!(kolab.ok("stat -c %y /mnt/v/{q,few}")? == times, "the directory has moved, and come back");
+    ensure!(gfs1.ok("ls -d /srv/gfs/?/box | wc -l")? == "4\n");
+
+    for words in ["limit-usage /q 20MB", "limit-objects /few 31"] {
+        quota(&lab, words)?;
+    }
+    kolab.ok(&rename("box", "q/box"))?;
+    ensure!(agreed(&lab, "q")? == 20 * MIB);
+    says(kolab, "cd /mnt/v/q/box && for name in {a..t}; do ! truncate -s 2M $name || exit 1; done", "quota exceeded")?;
+    kolab.ok(&rename("q/box", "few/box"))?;
+    says(kolab, "cd /mnt/v/few && for name in {a..h}; do ! touch $name || exit 1; done", "quota exceeded")?;
+    kolab.ok("truncate -s 20M /mnt/v/q/new")?;
+    agreed(&lab, "few")?;
+    cluster::healed(&lab, PATIENCE)
+}
+
+#[test]
 fn write_reports_the_limit_for_a_file_with_many_names() {
     if needs::met("write_reports_the_limit_for_a_file_with_many_names", &needs::LAB) {
         must(many_names());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
-use mortar_logic::quota::{Admission, Asker, Demand, Denial, Entry, Owner, Tally, Wish};
+use mortar_logic::quota::{Admission, Asker, Demand, Denial, Entry, Moved, Owner, Tally, Wish};
 use mortar_logic::shard::{self, Totals};
 use mortar_sys::Loc;
 use mortar_types::fop::{Link, Rename, Statfs, StatfsReply, Write, XattropOp, setattr_valid};
@@ -36,7 +36,7 @@ impl Quota {
     /// `None` for a request that no limit concerns. Heals and moves of files are never refused.
     ///
     /// # Errors
-    /// EDQUOT. EXDEV for a directory that cannot be moved into a limit, so that `mv` copies it.
+    /// EDQUOT. EXDEV for a directory that moves into a limit without [`keys::MOVES`].
     pub(crate) async fn admit(&self, ctx: &Context, request: &Request) -> Outcome<Option<Admitted>> {
         let may_add =
             request.effect().is_change() && (request.effect() != Effect::Marks || sharded_size(request).is_some());
@@ -48,9 +48,14 @@ impl Quota {
         Ok(Some(Admitted { meter, admission }))
     }
 
-    /// Adds the limits above an inode to the reply, for a client that asks for them.
+    /// Adds the limits above an inode to the reply, or a directory's size, for a client that asks.
     pub(crate) fn with_limits(&self, request: &Statfs, mut reply: StatfsReply) -> StatfsReply {
         let (Some(meter), Some(xdata)) = (self.meter.load_full(), &request.xdata) else { return reply };
+        if let Some(directory) = xdata.get_gfid(keys::MOVES) {
+            let ledger = &meter.accounts.lock().ledger;
+            let total = ledger.total(directory).filter(|_| ledger.is_within(directory, request.gfid));
+            Moved(total.unwrap_or_default().used()).tell(&mut reply.xdata);
+        }
         let (subject, deems) = (xdata.get_gfid(keys::LIMITED_SPACE), xdata.contains(keys::DEEM_STATFS));
         if subject.is_none() && !deems {
             return reply;
@@ -59,8 +64,7 @@ impl Quota {
         let directory = meter.places(subject).first().copied().unwrap_or(subject);
         let accounts = meter.accounts.lock();
         // A client that is held to a folder has that as its root.
-        let is_inside =
-            subject == request.gfid || accounts.ledger.upwards(directory).any(|above| above == request.gfid);
+        let is_inside = subject == request.gfid || accounts.ledger.is_within(directory, request.gfid);
         match accounts.space(directory, deems).filter(|_| is_inside) {
             Some(space) if deems => {
                 space.deem(&mut reply.statfs);
@@ -238,6 +242,7 @@ impl Meter {
         let (places, origins) = (vec![request.new_parent], vec![request.old_parent]);
         let moved =
             if places == origins { Entry::Nothing } else { self.entry_at(request.old_parent, &request.old_name)? };
+        let asked = Moved::of(request.xdata.as_ref());
         let gain = match moved {
             Entry::Nothing if places != origins => return None,
             Entry::Nothing => Tally::NOTHING,
@@ -245,10 +250,13 @@ impl Meter {
                 Entry::File(replaced, _) => worth - replaced,
                 _ => worth,
             },
-            Entry::Directory { gfid, .. } => self.accounts.lock().ledger.total(gfid).unwrap_or(Tally::DIRECTORY),
+            Entry::Directory { gfid, .. } => {
+                let own = self.accounts.lock().ledger.total(gfid).unwrap_or(Tally::DIRECTORY);
+                asked.map_or(own, |asked| own.at_least(asked.0))
+            }
         };
-        let is_of_directory = matches!(moved, Entry::Directory { .. });
-        Some(Demand { places, gain, origins, is_move: true, is_of_directory, ..Demand::default() })
+        let (is_of_directory, is_revocable) = (matches!(moved, Entry::Directory { .. }), asked.is_some());
+        Some(Demand { places, gain, origins, is_move: true, is_of_directory, is_revocable, ..Demand::default() })
     }
 
     fn write(&self, request: &Write) -> Option<Demand> {
