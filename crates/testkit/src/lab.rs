@@ -328,7 +328,7 @@ impl Host {
         let dir = self.dir.display();
         let line = format!(
             "mount -t overlay overlay -o lowerdir=/usr/sbin,upperdir={dir}/upper,workdir={dir}/work /usr/sbin
-             for n in {dir}/../names/*; do ln -sf $(readlink $n) /usr/sbin/$(basename $n); done"
+             cp --no-dereference --remove-destination {dir}/../names/* /usr/sbin"
         );
         program::output(self.command("bash").args(["-ec", &line])).map(drop)
     }
@@ -376,7 +376,9 @@ impl Host {
     /// A command inside the host.
     pub fn command(&self, program: &str) -> Command {
         let mut command = self.holder.enter(&["--net", "--mount", "--uts"]);
-        command.arg(program).current_dir("/");
+        // The system's programs come first: a version manager's stand-in for `python3` takes ten times as long to start.
+        let path = format!("/usr/sbin:/usr/bin:{}", std::env::var("PATH").unwrap_or_default());
+        command.arg(program).current_dir("/").env("PATH", path);
         command
     }
 

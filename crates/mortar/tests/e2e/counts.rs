@@ -1,5 +1,5 @@
-//! How many messages real programs cost. The limits leave room for a busy machine, on which kept locks expire; the exact
-//! requests are in `volume::write_behind::tests::batches`.
+//! How many messages real programs cost. On a busy machine kept locks expire and fewer changes are joined, so CI runs this
+//! test alone. The exact requests are in `volume::write_behind::tests::batches`.
 
 use anyhow::{Result, ensure};
 use mortar_testkit::messages::Messages;

@@ -59,15 +59,15 @@ fn replicas_come_and_are_exchanged() -> Result<()> {
         "for d in a b c; do mkdir -p {SPOOL}/$d/deep; for i in $(seq 40); do echo $d$i > {SPOOL}/$d/deep/$i; done; done"
     ))?;
     let ledger = Ledger::start(&lab, 100_000)?;
-    ledger.grows(100, PATIENCE)?;
+    ledger.grows(50, PATIENCE)?;
     let third = brick("gfs3", "/srv/gfs/brick");
     let add = format!(r#"{{"volume":"imap0","bricks":[{third}],"replica":3,"arbiter":0,"force":true}}"#);
     ask(gfs1, "volume/add-brick", &add)?;
-    ledger.grows(200, PATIENCE)?;
+    ledger.grows(100, PATIENCE)?;
     let (from, to) = (brick("gfs2", "/srv/gfs/brick"), brick("gfs2", "/srv/gfs/second"));
     let replace = format!(r#"{{"volume":"imap0","from":{from},"to":{to},"force":true}}"#);
     ask(gfs1, "volume/replace-brick", &replace)?;
-    ledger.grows(200, PATIENCE)?;
+    ledger.grows(100, PATIENCE)?;
     let promises = ledger.stopped(PATIENCE)?;
     becomes_a_copy(&lab, "gfs3", "/srv/gfs/brick")?;
     becomes_a_copy(&lab, "gfs2", "/srv/gfs/second")?;

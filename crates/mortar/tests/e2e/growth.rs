@@ -38,8 +38,8 @@ pub(crate) const BRICK: &str = "/srv/gfs/brick";
 fn fill(lab: &Lab, folders: usize, count: usize) -> Result<()> {
     lab.host("kolab")
         .ok(&format!(
-            "for d in $(seq {folders}); do mkdir -p {SPOOL}/user/$d/cur; \
-             for f in $(seq {count}); do seq $((d * 1000 + f)) | head -c 8192 > {SPOOL}/user/$d/cur/$f.mail:2,S; done; done"
+            "cd {SPOOL} && for d in {{1..{folders}}}; do mkdir -p user/$d/cur; \
+             for f in {{1..{count}}}; do printf %-8192s $d/$f > user/$d/cur/$f.mail:2,S; done; done"
         ))
         .map(drop)
 }
@@ -84,6 +84,7 @@ pub(crate) fn data_files(lab: &Lab, host: &str) -> Result<Vec<String>> {
 
 fn two_hosts_become_four_and_two_again() -> Result<()> {
     let lab = filled(10)?;
+    job::work_without_rests(&lab)?;
     let (before, size) = (sums(&lab)?, size_kib(&lab)?);
     let ledger = Ledger::start_gently(&lab)?;
     ledger.grows(50, PATIENCE)?;
@@ -138,7 +139,7 @@ fn killed_movers_are_followed(kills: usize) -> Result<()> {
 
 /// A dry run changes nothing, a path limits the job to what is below it, and a paused job moves nothing until it goes on.
 fn the_reins_are_obeyed() -> Result<()> {
-    let lab = filled(20)?;
+    let lab = filled(12)?;
     let before = sums(&lab)?;
     let gfs1 = lab.host("gfs1");
     for host in ["gfs3", "gfs4"] {

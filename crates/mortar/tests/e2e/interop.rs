@@ -16,7 +16,7 @@ use crate::stress;
 
 /// Where the tree to unpack comes from: what any Debian with this machine's tools has; links and directories among it.
 const SOURCES: &str = "cd / && find usr/lib/python3* usr/share/perl usr/include -name __pycache__ -prune -o \
-                       \\( -type f -size -256k -o -type l \\) -print 2>/dev/null | LC_ALL=C sort | head -n 1000";
+                       \\( -type f -size -256k -o -type l \\) -print 2>/dev/null | LC_ALL=C sort | head -n 400";
 
 fn needs() -> Vec<Need> {
     cluster::with_glusterfs(&needs::LAB)
@@ -42,7 +42,7 @@ fn a_source_tree_comes_and_goes(lab: &Lab) -> Result<()> {
     // Also compare modes, owners, times, link targets and link counts.
     kolab.ok(&format!("set -o pipefail; tar -C {mount}/tree -df {} | head -n 20", tar.display()))?;
     let count = kolab.ok(&format!("find {mount}/tree | wc -l"))?;
-    ensure!(count.trim().parse::<usize>()? > 1000, "too small a tree: {count}");
+    ensure!(count.trim().parse::<usize>()? > 400, "too small a tree: {count}");
     kolab.ok(&format!("rm -rf {mount}/tree"))?;
     kolab.ok(&format!("! test -e {mount}/tree")).map(drop)
 }

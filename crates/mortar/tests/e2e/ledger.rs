@@ -30,7 +30,7 @@ impl<'a> Ledger<'a> {
 
     /// Starts writing with pauses: heal and rebalance slow down on a busy volume, and would take minutes.
     pub(crate) fn start_gently(lab: &'a Lab) -> Result<Self> {
-        Self::start_with(lab, usize::MAX, Duration::from_millis(50))
+        Self::start_with(lab, usize::MAX, Duration::from_millis(150))
     }
 
     fn start_with(lab: &'a Lab, count: usize, pause: Duration) -> Result<Self> {

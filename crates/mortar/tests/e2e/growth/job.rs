@@ -9,9 +9,6 @@ use mortar_testkit::wait;
 use super::{BRICK, data_files};
 use crate::cluster;
 
-/// Interval between two status polls. Each poll queries every host.
-const LOOK: Duration = Duration::from_millis(100);
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Job {
     /// add-brick and rebalance.
@@ -79,7 +76,6 @@ impl Job {
     pub(crate) fn completed(self, lab: &Lab, limit: Duration) -> Result<Progress> {
         let mut last = None;
         let done = wait::until(limit, || {
-            std::thread::sleep(LOOK);
             // Keep the last status if the query fails, as it does while `gfs1` restarts.
             last = self.progress(lab).ok().or_else(|| last.take());
             last.as_ref().is_some_and(|now| now.state == "completed")
@@ -102,6 +98,12 @@ impl Job {
         }
         Ok(())
     }
+}
+
+/// Has jobs move one file at a time, without rests. By default they rest seven times as long as they work while an
+/// application runs, which on a slow machine writes files faster than they move.
+pub(crate) fn work_without_rests(lab: &Lab) -> Result<()> {
+    lab.host("gfs1").ok("gluster volume set imap0 cluster.rebal-throttle 1").map(drop)
 }
 
 impl Progress {

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use mortar_testkit::lab::Lab;
 use mortar_testkit::{needs, wait};
 
-use super::job::{Job, Sides};
+use super::job::{self, Job, Sides};
 use super::tree::Tree;
 use super::whole;
 use crate::cluster;
@@ -60,8 +60,8 @@ fn number(name: &str, default: usize) -> usize {
 /// Runs one job and kills a victim at a random moment.
 fn round(lab: &Lab, job: &Job, victim: Victim, files: usize, chance: &mut Chance) -> Result<String> {
     job.start(lab)?;
-    // About half of the files move; a later moment would be after the end of the job.
-    let moment = chance.below(files * 2 / 5) as u64;
+    // About half of the files move, and the status lags, so a later moment could be after the end of the job.
+    let moment = chance.below(files / 5) as u64;
     let reached = wait::until(whole(files), || job.progress(lab).is_ok_and(|now| now.files >= moment));
     ensure!(reached, "{moment} files have not moved: {:?}\n{}", job.progress(lab)?, job.reasons(lab)?);
     let when = job.progress(lab)?;
@@ -93,8 +93,9 @@ fn rounds(count: usize, files: usize, seed: u64) -> Result<()> {
         lab.host("gfs1").ok(&format!("gluster peer probe {host}"))?;
     }
     if files > FILES_TO_WAIT_FOR {
-        // With the default throttle, each round would take hours while the ledger's writer is active.
         lab.host("gfs1").ok("gluster volume set imap0 cluster.rebal-throttle aggressive")?;
+    } else {
+        job::work_without_rests(&lab)?;
     }
     let tree = Tree::make(&lab, files)?;
     let ledger = Ledger::start_gently(&lab)?;

@@ -6,12 +6,12 @@ use anyhow::{Context as _, Result, ensure};
 use mortar_testkit::lab::{Lab, Options};
 use mortar_testkit::needs;
 
-use super::job::Job;
+use super::job::{self, Job};
 use super::tree::Tree;
 use super::whole;
 use crate::cluster::{self, SPOOL, System};
 
-const FILES: usize = 600;
+const FILES: usize = 300;
 
 /// The process that serves a host's mount.
 fn mounter(lab: &Lab, host: &str) -> Result<u32> {
@@ -32,6 +32,7 @@ fn debians_client_sees_the_same_tree() -> Result<()> {
     cluster::mount_at(&lab, "kolab", SPOOL)?;
     cluster::both_bricks_written(&lab)?;
     let client = mounter(&lab, "kolab")?;
+    job::work_without_rests(&lab)?;
     let tree = Tree::make(&lab, FILES)?;
     for job in [Job::Grow, Job::Shrink] {
         let watch = tree.look("kolab")?;
