@@ -19,6 +19,9 @@ const COUNTS: [(&str, f64, f64); 6] = [
     ("clone", 1520.0, 3.3),
 ];
 
+/// A pause of the machine or the disk only adds messages, so the least count of these many is judged.
+const ATTEMPTS: usize = 5;
+
 fn programs_send_few_messages() -> Result<()> {
     let lab = cluster::imap0()?;
     cluster::mount_spool(&lab)?;
@@ -28,16 +31,22 @@ fn programs_send_few_messages() -> Result<()> {
     let run = |step| {
         kolab.ok(&format!("mkdir -p {SPOOL}/w && cd {SPOOL}/w && bash {} {step} && stat -f .", script.display()))
     };
-    // A new mount is not yet the sole client, and how many commits fall into that time depends on the disk.
-    run("sqlite_journal")?;
-    kolab.ok(&format!("mv {SPOOL}/w {SPOOL}/first"))?;
-    for (step, units, limit) in COUNTS {
-        let messages = Messages::count(kolab, lab.host("gfs1"))?;
-        run(step)?;
-        let each = messages.sent()? as f64 / units;
-        println!("{step}: {each:.2} messages each");
-        ensure!(each <= limit, "{step} takes {each:.2} messages each, not at most {limit}");
+    let mut least = [f64::INFINITY; COUNTS.len()];
+    let is_within = |least: &[f64]| COUNTS.iter().zip(least).all(|((.., limit), each)| each <= limit);
+    for attempt in 0..ATTEMPTS {
+        kolab.ok(&format!("cd {SPOOL} && if [ -e w ]; then mv w w{attempt}; fi"))?;
+        for ((step, units, _), least) in COUNTS.into_iter().zip(&mut least) {
+            let messages = Messages::count(kolab, lab.host("gfs1"))?;
+            run(step)?;
+            let each = messages.sent()? as f64 / units;
+            println!("{step}: {each:.2} messages each");
+            *least = least.min(each);
+        }
+        if is_within(&least) {
+            break;
+        }
     }
+    ensure!(is_within(&least), "the least counts are {least:.2?}, and the limits {COUNTS:?}");
     // A new mount has only what the bricks have.
     kolab.ok(&format!("umount {SPOOL}; mount {SPOOL}"))?;
     let differences =
