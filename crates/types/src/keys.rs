@@ -234,6 +234,8 @@ pub const LIMITED_SPACE: &str = "mortar.limited-space";
 /// On STATFS: a directory. In the reply: what this replica set has in and below it (`mortar_logic::quota::Moved`). On RENAME:
 /// the client takes the directory's rename back if a set refuses it, and the limits must have room for this much.
 pub const MOVES: &str = "mortar.moves";
+/// On RENAME, for distribute: the directory that is replaced was only made to keep the name, and may be lost if this fails.
+pub const OVER_PLACEHOLDER: &str = "mortar.over-placeholder";
 /// In the reply to STATFS: the figures are those of a limit, for the whole volume. The server also puts it on a request
 /// of a GlusterFS client, to ask the store for such a reply.
 pub const DEEM_STATFS: &str = "quota-deem-statfs";

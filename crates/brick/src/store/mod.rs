@@ -164,6 +164,11 @@ impl Store {
         self.brick.quota.until_recall().await;
     }
 
+    /// Whether the request moves a directory under a limit that is not above it now.
+    pub(crate) fn enters_limit(&self, request: &mortar_types::fop::Rename) -> bool {
+        self.brick.quota.enters_limit(request)
+    }
+
     pub(crate) fn filling_folders(&self) -> Vec<FillingFolder> {
         self.brick.quota.filling()
     }

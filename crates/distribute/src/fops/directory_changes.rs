@@ -307,15 +307,19 @@ impl DirectoryChanges {
             return Err(Errno::ESTALE.into());
         }
         let replaced = target.filter(|other| *other != gfid);
-        let renaming = rename_everywhere(ctx, &set, new_hashed, [&request; 2], gfid);
-        let answer = match replaced {
-            None => match renaming.await {
-                Err(failure) if failure.errno == Errno::EXDEV => {
-                    Box::pin(move_into_limit(ctx, &set, new_hashed, &request, gfid)).await?
+        // Taking a rename back does not restore the directory that it has replaced.
+        let is_revocable =
+            replaced.is_none() || request.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::OVER_PLACEHOLDER));
+        let renaming = async {
+            match rename_everywhere(ctx, &set, new_hashed, [&request; 2], gfid).await {
+                Err(failure) if failure.errno == Errno::EXDEV && is_revocable => {
+                    Box::pin(move_into_limit(ctx, &set, new_hashed, &request, gfid)).await
                 }
-                renamed => renamed?,
-            },
-            // Taking this rename back would not restore the replaced directory, so it enters no limit.
+                renamed => renamed,
+            }
+        };
+        let answer = match replaced {
+            None => renaming.await?,
             Some(other) => {
                 let rmdir = Rmdir { parent: new.0, flags: 0, name: new.1.clone(), xdata: None };
                 let outcome = Box::pin(self.remove_ending_with(ctx, &set, new_hashed, &rmdir, other, renaming)).await;

@@ -45,6 +45,40 @@ os.fsync(fd)
 assert os.stat("name0").st_size == written > 1 << 20
 "#;
 
+/// Moves directories into a limit of 10 MiB while a thread writes in them. All that was acknowledged must be there.
+const MOVE_WHILE_WRITTEN: &str = r#"
+import errno, os, shutil, threading
+def fits(call, *arguments):
+    try:
+        call(*arguments)
+        return True
+    except OSError as error:
+        assert error.errno == errno.EDQUOT, error
+        return False
+def write():
+    while len(written) < 40 and fits(lambda: written.append(os.write(fd, b"x" * 2**20))):
+        if len(written) > number % 4:
+            begun.set()
+moves = 0
+for number in range(8):
+    os.mkdir("growing")
+    fd, written, begun = os.open("growing/file", os.O_CREAT | os.O_WRONLY), [], threading.Event()
+    os.fsync(fd)
+    writer = threading.Thread(target=write)
+    writer.start()
+    begun.wait()
+    has_moved = fits(os.rename, "growing", "q/growing")
+    writer.join()
+    os.fsync(fd)
+    assert os.fstat(fd).st_size == sum(written)
+    # One write may be under way during the move, and the last may exceed the limit.
+    assert not has_moved or sum(written) <= 12 * 2**20, sum(written)
+    os.close(fd)
+    shutil.rmtree("q/growing" if has_moved else "growing")
+    moves += has_moved
+print(moves, "moves")
+"#;
+
 fn quota(lab: &Lab, words: &str) -> Result<String> {
     lab.host("gfs1").ok(&format!("gluster --mode=script volume quota imap0 {words}"))
 }
@@ -252,7 +286,10 @@ fn directory_moves() -> Result<()> {
         says(kolab, &format!("! ({})", rename("box", too_small)), "Disk quota exceeded")?;
     }
     ensure!(kolab.ok("stat -c %y /mnt/v/{q,few}")? == times, "the directory has moved, and come back");
-    ensure!(gfs1.ok("ls -d /srv/gfs/?/box | wc -l")? == "4\n");
+    // mv asks for RENAME_NOREPLACE, which makes the new name first.
+    says(kolab, "cd /mnt/v && ! mv box q", "Disk quota exceeded")?;
+    eventually(|| says(gfs1, "cd /srv/gfs && echo ?/box ?/q/*", "a/box b/box c/box d/box ?/q/*"))?;
+    ensure!(kolab.ok("ls /mnt/v/q")?.is_empty() && agreed(&lab, "box")? == 20 * MIB);
 
     for words in ["limit-usage /q 20MB", "limit-objects /few 31"] {
         quota(&lab, words)?;
@@ -260,11 +297,29 @@ fn directory_moves() -> Result<()> {
     kolab.ok(&rename("box", "q/box"))?;
     ensure!(agreed(&lab, "q")? == 20 * MIB);
     says(kolab, "cd /mnt/v/q/box && for name in {a..t}; do ! truncate -s 2M $name || exit 1; done", "quota exceeded")?;
-    kolab.ok(&rename("q/box", "few/box"))?;
+    kolab.ok("cd /mnt/v && inode=$(stat -c %i q/box) && mv q/box few && [ $(stat -c %i few/box) = $inode ]")?;
     says(kolab, "cd /mnt/v/few && for name in {a..h}; do ! touch $name || exit 1; done", "quota exceeded")?;
     kolab.ok("truncate -s 20M /mnt/v/q/new")?;
     agreed(&lab, "few")?;
     cluster::healed(&lab, PATIENCE)
+}
+
+#[test]
+fn a_directory_brings_no_early_answers_into_a_limit() {
+    if needs::met("a_directory_brings_no_early_answers_into_a_limit", &needs::LAB) {
+        must(moves_while_written("gfs1:/srv/gfs/a").context("one set"));
+        must(moves_while_written("gfs1:/srv/gfs/a gfs1:/srv/gfs/b").context("two sets"));
+    }
+}
+
+fn moves_while_written(bricks: &str) -> Result<()> {
+    let lab = volume(1, bricks)?;
+    lab.host("kolab").ok("mkdir /mnt/v/q")?;
+    quota(&lab, "limit-usage /q 10MB")?;
+    let script = lab.dir().join("move.py");
+    std::fs::write(&script, MOVE_WHILE_WRITTEN)?;
+    print!("{}", lab.host("kolab").ok(&format!("cd /mnt/v && python3 {}", script.display()))?);
+    agreed(&lab, "").map(drop)
 }
 
 #[test]

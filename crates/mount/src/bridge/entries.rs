@@ -148,7 +148,7 @@ impl NameOperations<'_> {
     ) -> Result<Gfid> {
         let (name, new) = (checked(name)?, (new_parent, checked(place.name.clone())?));
         let moved = match flags {
-            0 => self.rename_over(name.clone(), new).await?,
+            0 => self.rename_over(name.clone(), new, None).await?,
             RENAME_NOREPLACE => self.rename_aside(name.clone(), new).await?,
             _ => return Err(Errno::EINVAL),
         };
@@ -156,9 +156,14 @@ impl NameOperations<'_> {
         Ok(moved)
     }
 
-    async fn rename_over(self, old_name: Bytes, (new_parent, new_name): (Gfid, Bytes)) -> Result<Gfid> {
+    async fn rename_over(
+        self,
+        old_name: Bytes,
+        (new_parent, new_name): (Gfid, Bytes),
+        xdata: Option<Dict>,
+    ) -> Result<Gfid> {
         let old_parent = self.parent.gfid;
-        let renamed = self.call.ask(Rename { old_parent, new_parent, old_name, new_name, xdata: None }).await;
+        let renamed = self.call.ask(Rename { old_parent, new_parent, old_name, new_name, xdata }).await;
         if renamed.as_ref().map_or(true, |reply| reply.stat.is_dir()) {
             self.directories.forget_resting();
         }
@@ -203,7 +208,8 @@ impl NameOperations<'_> {
         }
         let xdata = self.parent.known.fresh_gfid().map(|xdata| xdata.with(keys::RENAMES, Value::Int(1)));
         call.ask(Mkdir { parent: new.0, mode: 0o700, umask: 0, name: new.1.clone(), xdata }).await?;
-        match self.rename_over(name, new.clone()).await {
+        let xdata = Some(Dict::new().with(keys::OVER_PLACEHOLDER, Value::Int(1)));
+        match self.rename_over(name, new.clone(), xdata).await {
             // Another caller put something into the directory that we made: the name is taken.
             Err(Errno::ENOTEMPTY | Errno::EEXIST) => Err(Errno::EEXIST),
             Err(failure) => {

@@ -189,6 +189,13 @@ impl ClientSession {
         {
             statfs.xdata.get_or_insert_default().set(keys::DEEM_STATFS, mortar_types::Value::Int(1));
         }
+        // What mounts have answered early in a directory is part of its size, and a limit could not refuse it later.
+        let _no_early_answers = match &request {
+            Request::Rename(rename) if self.brick.stack.store.enters_limit(rename) => {
+                Some(Box::pin(self.brick.stack.upcall.change_rules()).await)
+            }
+            _ => None,
+        };
         let top = &*self.brick.stack.top;
         let step = MoveStep::of(ctx, &request);
         let outcome = match (request, self.unknown_copies()) {

@@ -44,8 +44,22 @@ impl Quota {
         let Some((demand, meter)) = meter.and_then(|meter| Some((meter.demand(ctx, request)?, meter))) else {
             return Ok(None);
         };
-        let admission = meter.admit(&demand).await?;
+        let admission = meter.admit(demand, || meter.demand(ctx, request)).await?;
         Ok(Some(Admitted { meter, admission }))
+    }
+
+    /// Whether the request moves a directory under a limit that is not above it now.
+    pub(crate) fn enters_limit(&self, request: &Rename) -> bool {
+        let Some(meter) = self.meter.load_full().filter(|_| request.old_parent != request.new_parent) else {
+            return false;
+        };
+        let has_new_limit = {
+            let accounts = meter.accounts.lock();
+            accounts
+                .limits_above(request.new_parent)
+                .any(|id| accounts.limits_above(request.old_parent).all(|old| old != id))
+        };
+        has_new_limit && matches!(meter.entry_at(request.old_parent, &request.old_name), Some(Entry::Directory { .. }))
     }
 
     /// Adds the limits above an inode to the reply, or a directory's size, for a client that asks.
@@ -112,16 +126,20 @@ impl Drop for Waiting<'_> {
 }
 
 impl Meter {
-    async fn admit(&self, demand: &Demand) -> Outcome<Admission> {
+    /// `anew`: the demand as it is now. A directory may grow while its move waits for a round.
+    async fn admit(&self, mut demand: Demand, anew: impl Fn() -> Option<Demand>) -> Outcome<Admission> {
         let mut waiting = Waiting { meter: self, wish: Wish::default() };
         loop {
             let judged = self.with(|accounts| {
                 accounts.note_silence(Instant::now() >= self.rounds.silent_at());
-                accounts.admit(demand, &mut waiting.wish)
+                accounts.admit(&demand, &mut waiting.wish)
             });
             match judged {
                 Err(Denial::Wait) => self.await_round(demand.asker, &mut waiting.wish).await,
                 judged => return judged.map_err(Denial::failure),
+            }
+            if demand.is_of_directory {
+                demand = anew().unwrap_or(demand);
             }
         }
     }
@@ -252,7 +270,11 @@ impl Meter {
             },
             Entry::Directory { gfid, .. } => {
                 let own = self.accounts.lock().ledger.total(gfid).unwrap_or(Tally::DIRECTORY);
-                asked.map_or(own, |asked| own.at_least(asked.0))
+                let gain = asked.map_or(own, |asked| own.at_least(asked.0));
+                match self.entry_at(request.new_parent, &request.new_name)? {
+                    Entry::Directory { .. } => gain - Tally::DIRECTORY,
+                    _ => gain,
+                }
             }
         };
         let (is_of_directory, is_revocable) = (matches!(moved, Entry::Directory { .. }), asked.is_some());
