@@ -14,7 +14,7 @@ use mortar_types::{Context, Dict, Effect, EntryName, Errno, Fd, Gfid, Iatt, Requ
 use parking_lot::MutexGuard;
 
 use crate::index::change_list;
-use crate::store::quota::{NamesCounted, Quota, SizeCounted};
+use crate::store::quota::{Altered, NamesCounted, Quota, SizeCounted};
 use crate::store::upkeep::fsync::Syncing;
 use crate::store::upkeep::space::Room;
 use crate::store::upkeep::spare_room::is_answered;
@@ -111,14 +111,21 @@ impl<'a> Changes<'a> {
     }
 
     /// The step before an inode's attributes, xattrs or marks change.
-    pub(crate) fn attributes(&self, ctx: &Context, request: &Request, gfid: Gfid) -> (Changing, Option<SizeCounted>) {
+    pub(crate) fn attributes(
+        &self,
+        ctx: &Context,
+        request: &Request,
+        gfid: Gfid,
+    ) -> (Changing, Option<SizeCounted<'a>>) {
         if change_list::lists_attributes(ctx, request) && self.tree.settings.get().lists_changes {
             self.syncing.change_list.note(gfid);
         }
         // A file counts for its owner, and not at all if its mode and an xattr make it a link file.
         let may_count = request.effect() != Effect::Marks || super::quota::sharded_size(request).is_some();
-        let counted = may_count.then(|| self.quota.size(ctx, gfid)).flatten();
-        (self.tree.inodes.get(gfid).changing(), counted)
+        let altered = if request.effect() == Effect::Attributes { Altered::Attributes } else { Altered::Xattrs };
+        let inode = self.tree.inodes.get(gfid);
+        let counted = may_count.then(|| self.quota.size(ctx, &inode, altered)).flatten();
+        (inode.changing(), counted)
     }
 
     /// Writes to a file whose attributes are `pre`. The caller holds the inode's lock, and syncs the write if it
@@ -193,7 +200,7 @@ impl<'a> Changes<'a> {
         change: impl FnOnce() -> Result<usize>,
     ) -> Result<Edited> {
         let loc = Loc::Fd(open.fd());
-        let _counted = (range.end > pre.size).then(|| self.quota.size(ctx, open.inode.gfid));
+        let _counted = (range.end > pre.size).then(|| self.quota.size(ctx, &open.inode, Altered::Contents(open.fd())));
         let _watched = self.tree.watchers.begin(Change::Contents { gfid: open.inode.gfid, range }, loc)?;
         let bytes = change()?;
         self.tree.attributes().touch_contents(ctx, &open.inode, loc);

@@ -5,7 +5,6 @@
 
 use std::os::fd::AsFd;
 
-use mortar_logic::distribute::linkto;
 use mortar_logic::quota::{Entry, NameKey, Owner, Tally};
 use mortar_logic::shard::Totals;
 use mortar_sys::{Loc, at, xattr};
@@ -15,7 +14,7 @@ use rustix::fs::Stat;
 
 use crate::tree::Tree;
 use crate::tree::gfid2path;
-use crate::tree::resolve::{S_IFREG, is_regular, link_count};
+use crate::tree::resolve::{has_link_mode, is_regular, link_count};
 
 /// A name: its directory, and its hash.
 pub(crate) type NamePlace = (Gfid, NameKey);
@@ -28,6 +27,8 @@ pub(crate) struct CountedFile {
     pub(crate) number: Option<u64>,
     /// What each name counts.
     pub(crate) worth: Tally,
+    /// No xattr has a say in `worth`.
+    pub(crate) is_plain: bool,
     pub(crate) owner: Owner,
     pub(crate) names: Vec<NamePlace>,
     /// How many further names it has. Notes give way on a full inode, and old bricks have none.
@@ -42,6 +43,7 @@ impl CountedFile {
             period,
             number: None,
             worth: Tally::NOTHING,
+            is_plain: false,
             owner: Owner { uid: 0, gid: 0 },
             names: Vec::new(),
             unknown_names: 0,
@@ -67,31 +69,36 @@ impl CountedFile {
             names.extend(noted.filter(|place| Some(*place) != found_at));
         }
         let unknown_names = count.saturating_sub(names.len() as u64);
-        Self {
-            period,
-            number: Some(stat.st_ino),
-            worth: worth(loc, stat),
-            owner: owner(stat),
-            names,
-            unknown_names,
-            coming: 0,
-        }
+        let mut file = Self { number: Some(stat.st_ino), names, unknown_names, ..Self::absent(period) };
+        file.update(loc, stat);
+        file
+    }
+
+    /// Takes the size and the owner from `stat`. Reads no xattr of a plain file.
+    pub(crate) fn update(&mut self, loc: Loc<'_>, stat: &Stat) {
+        let special = if self.is_plain && !has_link_mode(stat) { None } else { worth_by_xattrs(loc, stat) };
+        (self.worth, self.is_plain) = (special.unwrap_or_else(|| plain_worth(stat)), special.is_none());
+        self.owner = owner(stat);
     }
 }
 
-/// What one name of an inode other than a directory counts. A link file stands for a file that counts elsewhere,
-/// and the base of a sharded file for all its pieces.
+/// What one name of an inode other than a directory counts.
 pub(crate) fn worth(loc: Loc<'_>, stat: &Stat) -> Tally {
+    worth_by_xattrs(loc, stat).unwrap_or_else(|| plain_worth(stat))
+}
+
+/// A link file stands for a file that counts elsewhere, and the base of a sharded file for all its pieces.
+fn worth_by_xattrs(loc: Loc<'_>, stat: &Stat) -> Option<Tally> {
     let has_target = || xattr::get(loc, XATTR_DHT_LINKTO.as_bytes()).is_ok_and(|target| target.is_some());
-    if stat.st_mode == S_IFREG | linkto::MODE && has_target() {
-        return Tally::NOTHING;
+    if has_link_mode(stat) && has_target() {
+        return Some(Tally::NOTHING);
     }
     let of_pieces = || Totals::decode(&xattr::get_array::<32>(loc, XATTR_SHARD_FILE_SIZE.as_bytes()).ok()??);
-    Tally::file(if is_regular(stat) {
-        of_pieces().map_or_else(|| stat.st_size.unsigned_abs(), Totals::bytes)
-    } else {
-        0
-    })
+    is_regular(stat).then(of_pieces)?.map(|totals| Tally::file(totals.bytes()))
+}
+
+const fn plain_worth(stat: &Stat) -> Tally {
+    Tally::file(if is_regular(stat) { stat.st_size.unsigned_abs() } else { 0 })
 }
 
 pub(crate) const fn owner(stat: &Stat) -> Owner {

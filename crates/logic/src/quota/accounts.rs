@@ -178,6 +178,11 @@ impl QuotaAccounts {
         &self.terms
     }
 
+    /// Whether a user or a group has a limit.
+    pub const fn limits_owners(&self) -> bool {
+        self.limits_owners
+    }
+
     /// The shares as text; `None` if the volume has one set, whose share is the limit.
     pub fn to_store(&self) -> Option<String> {
         let line = |id: &LimitId| Some(print_line(*id, self.accounts[id].to_store(self.total(*id))?) + "\n");

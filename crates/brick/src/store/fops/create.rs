@@ -18,6 +18,7 @@ use crate::store::fops::former_contents::OldFiles;
 use crate::store::fops::new_entry::{Creation, Creations, existing_file_error};
 use crate::store::fops::remove::{LastName, Removals, is_linkto};
 use crate::store::fops::xattrs::Xattrs;
+use crate::store::quota::Altered;
 use crate::store::upkeep::synced_writes::IntendedWrite;
 use crate::tree::Tree;
 use crate::tree::fds::OpenFile;
@@ -420,6 +421,7 @@ impl NewFiles<'_> {
             return Err(Errno::ENOSPC.into());
         }
         let loc = Loc::Fd(open.fd());
+        let _counted = request.xattr.as_ref().map(|_| self.changes.quota.size(ctx, &open.inode, Altered::Xattrs));
         for (key, value) in request.xattr.iter().flat_map(Dict::iter) {
             self.xattrs.set_one(&creation.inode, loc, key, value, SetMode::Any)?;
         }

@@ -32,6 +32,14 @@ struct Waiting<'a> {
     wish: Wish,
 }
 
+/// How a demand treats the name that a request makes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NewName {
+    /// Asks for too much at worst, which costs no system call and does no harm where it fits.
+    TakenAsFree,
+    LookedUp,
+}
+
 impl Quota {
     /// `None` for a request that no limit concerns. Heals and moves of files are never refused.
     ///
@@ -41,10 +49,9 @@ impl Quota {
         let may_add =
             request.effect().is_change() && (request.effect() != Effect::Marks || sharded_size(request).is_some());
         let meter = (may_add && !ctx.is_internal()).then(|| self.meter.load_full()).flatten();
-        let Some((demand, meter)) = meter.and_then(|meter| Some((meter.demand(ctx, request)?, meter))) else {
-            return Ok(None);
-        };
-        let admission = meter.admit(demand, || meter.demand(ctx, request)).await?;
+        let Some(meter) = meter else { return Ok(None) };
+        let Some(demand) = meter.demand(ctx, request, NewName::TakenAsFree) else { return Ok(None) };
+        let admission = meter.admit(demand, || meter.demand(ctx, request, NewName::LookedUp)).await?;
         Ok(Some(Admitted { meter, admission }))
     }
 
@@ -126,20 +133,27 @@ impl Drop for Waiting<'_> {
 }
 
 impl Meter {
-    /// `anew`: the demand as it is now. A directory may grow while its move waits for a round.
-    async fn admit(&self, mut demand: Demand, anew: impl Fn() -> Option<Demand>) -> Outcome<Admission> {
-        let mut waiting = Waiting { meter: self, wish: Wish::default() };
+    /// `exact`: the demand as it is now. A directory may grow while its move waits for a round.
+    async fn admit(&self, mut demand: Demand, exact: impl Fn() -> Option<Demand>) -> Outcome<Admission> {
+        let (mut waiting, mut is_exact) = (Waiting { meter: self, wish: Wish::default() }, false);
         loop {
             let judged = self.with(|accounts| {
                 accounts.note_silence(Instant::now() >= self.rounds.silent_at());
                 accounts.admit(&demand, &mut waiting.wish)
             });
+            if judged.is_err()
+                && !std::mem::replace(&mut is_exact, true)
+                && let Some(other) = exact().filter(|exact| exact.gain != demand.gain)
+            {
+                demand = other;
+                continue;
+            }
             match judged {
                 Err(Denial::Wait) => self.await_round(demand.asker, &mut waiting.wish).await,
                 judged => return judged.map_err(Denial::failure),
             }
             if demand.is_of_directory {
-                demand = anew().unwrap_or(demand);
+                demand = exact().unwrap_or(demand);
             }
         }
     }
@@ -161,10 +175,10 @@ impl Meter {
     }
 
     /// What a request would add. `None` if it will fail anyway, or if the mount learns nothing from its reply.
-    fn demand(&self, ctx: &Context, request: &Request) -> Option<Demand> {
-        let (sets, has_limits) = {
+    fn demand(&self, ctx: &Context, request: &Request, look: NewName) -> Option<Demand> {
+        let (sets, has_limits, limits_owners) = {
             let accounts = self.accounts.lock();
-            (accounts.terms().sets, !accounts.terms().limits.is_empty())
+            (accounts.terms().sets, !accounts.terms().limits.is_empty(), accounts.limits_owners())
         };
         if !has_limits {
             return None;
@@ -173,16 +187,21 @@ impl Meter {
         // Distribute renames a file between replica sets by a link and an unlink, too.
         let is_step = has(keys::RENAMES) || has(keys::INTERNAL_FOP);
         let in_directory = |parent| Demand { places: vec![parent], ..Demand::default() };
+        // With its owner, because a mount predicts the writes to a file from the reply that has made it.
+        let new_file = |parent, name, length| {
+            let owner = if limits_owners { Some(self.new_owner(ctx, parent)?) } else { None };
+            Some(Demand { owner, ..self.new_name(parent, name, Tally::file(length), look)? })
+        };
         let demand = match request {
             Request::Mknod(r) if has(keys::INTERNAL_FOP) && r.mode & 0o7777 == linkto::MODE => return None,
             Request::Mkdir(r) if shard::is_own_name(r.parent, &r.name) => return None,
             // The other sets get a directory after the one that checks the parent's layout.
             Request::Mkdir(r) if is_step || sets > 1 && !has(keys::PREOP_PARENT_KEY) => in_directory(r.parent),
-            Request::Mkdir(r) => self.new_name(r.parent, &r.name, Tally::DIRECTORY)?,
-            Request::Create(r) => self.new_file(ctx, r.parent, &r.name, 0)?,
-            Request::Mknod(r) => self.new_file(ctx, r.parent, &r.name, 0)?,
-            Request::Symlink(r) => self.new_name(r.parent, &r.name, Tally::file(0))?,
-            Request::Put(r) => self.new_file(ctx, r.parent, &r.name, r.offset.checked_add(r.data.len() as u64)?)?,
+            Request::Mkdir(r) => self.new_name(r.parent, &r.name, Tally::DIRECTORY, look)?,
+            Request::Create(r) => new_file(r.parent, &r.name, 0)?,
+            Request::Mknod(r) => new_file(r.parent, &r.name, 0)?,
+            Request::Symlink(r) => self.new_name(r.parent, &r.name, Tally::file(0), look)?,
+            Request::Put(r) => new_file(r.parent, &r.name, r.offset.checked_add(r.data.len() as u64)?)?,
             Request::Setattr(r) => self.hand_over(r.gfid, &r.stat, r.valid)?,
             Request::Fsetattr(r) => self.hand_over(self.file_of(r.gfid, r.fd)?, &r.stat, r.valid)?,
             Request::Link(r) => self.link(r, is_step)?,
@@ -220,23 +239,24 @@ impl Meter {
         Some(parent.at(&name).stat().map_or(Entry::Nothing, |stat| entry(parent.at(&name), &stat)))
     }
 
-    fn new_name(&self, parent: Gfid, name: &Bytes, gain: Tally) -> Option<Demand> {
+    fn new_name(&self, parent: Gfid, name: &Bytes, gain: Tally, look: NewName) -> Option<Demand> {
         // A link file gives way.
-        let is_free = matches!(self.entry_at(parent, name)?, Entry::Nothing | Entry::File(Tally::NOTHING, _));
+        let is_free = look == NewName::TakenAsFree
+            || matches!(self.entry_at(parent, name)?, Entry::Nothing | Entry::File(Tally::NOTHING, _));
         Some(Demand { places: vec![parent], gain: if is_free { gain } else { Tally::NOTHING }, ..Demand::default() })
     }
 
-    /// With its owner, because a mount predicts the writes to a file from the reply that has made it.
-    fn new_file(&self, ctx: &Context, parent: Gfid, name: &Bytes, length: u64) -> Option<Demand> {
+    fn new_owner(&self, ctx: &Context, parent: Gfid) -> Option<Owner> {
         let directory = self.tree.parent(parent).ok()?.loc().stat().ok()?;
-        let owner = Owner { uid: ctx.uid, gid: new_group(ctx, &directory) };
-        Some(Demand { owner: Some(owner), ..self.new_name(parent, name, Tally::file(length))? })
+        Some(Owner { uid: ctx.uid, gid: new_group(ctx, &directory) })
     }
 
     fn link(&self, request: &Link, is_move: bool) -> Option<Demand> {
         let gain = self.file(&self.tree.inodes.get(request.gfid)).worth;
-        let (Demand { places: origins, owner, .. }, new) =
-            (self.growth(request.gfid, 0), self.new_name(request.new_parent, &request.new_name, gain)?);
+        let (Demand { places: origins, owner, .. }, new) = (
+            self.growth(request.gfid, 0),
+            self.new_name(request.new_parent, &request.new_name, gain, NewName::LookedUp)?,
+        );
         Some(Demand { origins, is_move, owner, ..new })
     }
 

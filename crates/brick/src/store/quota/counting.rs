@@ -1,5 +1,6 @@
 //! Records changes in the ledger. A guard is made before a change, and records what the disk has when it is dropped.
 
+use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -12,6 +13,7 @@ use rustix::fs::Stat;
 
 use super::{Meter, Quota};
 use crate::tree::counted_file::{CountedFile, NamePlace, owner, worth};
+use crate::tree::handle_path::HandlePath;
 use crate::tree::inode::Inode;
 use crate::tree::resolve::{Parent, gfid_of, is_dir};
 
@@ -35,9 +37,19 @@ pub(crate) struct NamesCounted<'a> {
 
 /// A change that may give a file another size or owner, or make it a link file or a plain one.
 #[must_use]
-pub(crate) struct SizeCounted {
+pub(crate) struct SizeCounted<'a> {
     inode: Arc<Inode>,
+    altered: Altered<'a>,
     recording: Recording,
+}
+
+/// What a change does to a file.
+#[derive(Clone, Copy)]
+pub(crate) enum Altered<'a> {
+    /// Those of this open file.
+    Contents(BorrowedFd<'a>),
+    Attributes,
+    Xattrs,
 }
 
 struct Named<'a> {
@@ -74,15 +86,15 @@ impl Quota {
         let (name, origin) = (recording.meter.named(name), origin.map(|origin| recording.meter.named(origin)));
         let moved = origin.as_ref().and_then(|origin| origin.before.as_ref()?.inode.as_ref());
         let coming = coming.or(moved).cloned();
-        coming.iter().for_each(|inode| recording.meter.file(inode).coming += 1);
+        coming.iter().for_each(|inode| recording.meter.named_file(inode).coming += 1);
         Some(NamesCounted { name, origin, coming, recording })
     }
 
     /// The step before a change of a file's size, owner, mode or xattrs.
-    pub(crate) fn size(&self, ctx: &Context, gfid: Gfid) -> Option<SizeCounted> {
-        let (recording, inode) = (self.recording(ctx)?, self.tree.inodes.get(gfid));
-        drop(recording.meter.file(&inode));
-        Some(SizeCounted { inode, recording })
+    pub(crate) fn size<'a>(&self, ctx: &Context, inode: &Arc<Inode>, altered: Altered<'a>) -> Option<SizeCounted<'a>> {
+        let recording = self.recording(ctx)?;
+        drop(recording.meter.file(inode));
+        Some(SizeCounted { inode: Arc::clone(inode), altered, recording })
     }
 }
 
@@ -92,6 +104,16 @@ impl Meter {
         self.file_or(inode, || match self.tree.find_with_stat(inode.gfid) {
             Ok((node, Some(stat))) => CountedFile::read(&self.tree, self.period, (node.loc(), &stat), None),
             _ => CountedFile::absent(self.period),
+        })
+    }
+
+    /// As [`Self::file`], but a file without a handle counts as absent: it is new, or it has no name that counts.
+    fn named_file<'a>(&self, inode: &'a Inode) -> MappedMutexGuard<'a, CountedFile> {
+        let handle = HandlePath::new(inode.gfid);
+        let loc = Loc::At(self.tree.root_fd(), handle.as_bytes());
+        self.file_or(inode, || match loc.stat() {
+            Ok(stat) => CountedFile::read(&self.tree, self.period, (loc, &stat), None),
+            Err(_) => CountedFile::absent(self.period),
         })
     }
 
@@ -152,9 +174,13 @@ impl Recording {
         self.record(place, file.entry(), Entry::Nothing, false);
     }
 
-    fn add_file(&self, named: &Named<'_>, inode: &Inode) {
+    /// Records what a name leads to now, if anything. `inode`: the one that was to get the name.
+    fn add(&self, named: &Named<'_>, inode: &Inode, is_new: bool) {
         let mut file = self.meter.file(inode);
         let Ok(stat) = named.loc.stat() else { return };
+        if is_dir(&stat) {
+            return self.record(named.place, Entry::Nothing, entry(named.loc, &stat), is_new);
+        }
         if file.number != Some(stat.st_ino) {
             *file = CountedFile {
                 number: Some(stat.st_ino),
@@ -170,7 +196,7 @@ impl Recording {
     /// `stat` must have been read while `file` was locked.
     fn resize(&self, file: &mut CountedFile, loc: Loc<'_>, stat: &Stat) {
         let was = file.entry();
-        (file.worth, file.owner) = (worth(loc, stat), owner(stat));
+        file.update(loc, stat);
         let now = file.entry();
         if was == now {
             return;
@@ -205,14 +231,17 @@ impl Drop for NamesCounted<'_> {
 impl NamesCounted<'_> {
     fn record(&self) {
         let Self { name, origin, coming, recording } = self;
+        if let (None, None, Some(inode)) = (&name.before, origin, coming) {
+            return recording.add(name, inode, true);
+        }
         let after = name.loc.stat().ok();
         if after.map(|stat| stat.st_ino) == name.before.as_ref().map(|found| found.number) {
             return;
         }
         name.before.iter().for_each(|found| recording.remove(name.place, found));
         let Some(stat) = after else { return };
-        match coming.as_ref().filter(|_| !is_dir(&stat)) {
-            Some(inode) => recording.add_file(name, inode),
+        match coming {
+            Some(inode) => recording.add(name, inode, origin.is_none()),
             None => recording.record(name.place, Entry::Nothing, entry(name.loc, &stat), origin.is_none()),
         }
         // The old name goes last, so that a round in between finds too much, and not too little.
@@ -224,13 +253,19 @@ impl NamesCounted<'_> {
     }
 }
 
-impl Drop for SizeCounted {
+impl Drop for SizeCounted<'_> {
     fn drop(&mut self) {
         let mut file = self.recording.meter.file(&self.inode);
-        if let Ok((node, Some(stat))) = self.recording.meter.tree.find_with_stat(self.inode.gfid)
-            && file.number == Some(stat.st_ino)
-        {
-            self.recording.resize(&mut file, node.loc(), &stat);
+        file.is_plain &= !matches!(self.altered, Altered::Xattrs);
+        let mut resize = |loc: Loc<'_>, stat: &Stat| {
+            if file.number == Some(stat.st_ino) {
+                self.recording.resize(&mut file, loc, stat);
+            }
+        };
+        if let Altered::Contents(fd) = self.altered {
+            Loc::Fd(fd).stat().iter().for_each(|stat| resize(Loc::Fd(fd), stat));
+        } else if let Ok((node, Some(stat))) = self.recording.meter.tree.find_with_stat(self.inode.gfid) {
+            resize(node.loc(), &stat);
         }
     }
 }

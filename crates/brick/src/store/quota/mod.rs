@@ -26,7 +26,7 @@ use tokio::sync::Notify;
 
 use crate::tree::Tree;
 pub(crate) use admission::sharded_size;
-pub(crate) use counting::{NamesCounted, SizeCounted};
+pub(crate) use counting::{Altered, NamesCounted, SizeCounted};
 
 /// A store's quota. While it is off, a change costs one atomic load here.
 pub(crate) struct Quota {
