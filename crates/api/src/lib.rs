@@ -17,6 +17,7 @@ pub mod process;
 pub mod profile;
 pub mod quota;
 pub mod rebalance;
+pub mod snapshot;
 pub mod status;
 pub mod volume;
 

@@ -12,6 +12,7 @@ use crate::heal::{self, NodeProgress, SubvolumeCrawls};
 use crate::metrics::{FileCount, SlowOperation};
 use crate::quota::{QuotaAnswer, QuotaQuestion};
 use crate::rebalance;
+use crate::snapshot::{SnapshotAnswer, SnapshotQuestion};
 use crate::status::{Observe, Observed};
 use crate::volume::{BrickClient, BrickDetail};
 
@@ -46,6 +47,8 @@ pub enum Request {
     Trace { slower_us: u64 },
     /// Sizes of folders, and the rounds that share limits. Bricks.
     Quota { question: QuotaQuestion },
+    /// The steps that take a snapshot, and which ones are held. Bricks.
+    Snapshot { question: SnapshotQuestion },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -71,6 +74,9 @@ pub enum Reply {
     },
     Quota {
         answer: QuotaAnswer,
+    },
+    Snapshot {
+        answer: SnapshotAnswer,
     },
     /// The request failed; `message` says why.
     Error {

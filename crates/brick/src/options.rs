@@ -11,6 +11,7 @@ use mortar_logic::locks;
 use mortar_logic::protection::Protection;
 use mortar_logic::quota::QuotaTerms;
 use mortar_logic::replicate::roster::Roster;
+use mortar_logic::snapshot::SnapshotTerms;
 use mortar_logic::values::{boolean, byte_size};
 use mortar_rpc::tls::{CertificateFiles, HostKey};
 use mortar_types::Gfid;
@@ -131,6 +132,7 @@ fn store_options(volfile: &Volfile, node_uuid: Option<Gfid>) -> Result<StoreOpti
         options.lists_changes = index.switch("changed-directories", false)?;
     }
     options.quota = quota_terms(volfile)?;
+    options.snapshots = layer.parsed(SnapshotTerms::OPTION, "a list of snapshots")?.unwrap_or_default();
     Ok(options)
 }
 

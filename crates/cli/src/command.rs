@@ -17,9 +17,10 @@ use crate::grammar::{Top, Words};
 use crate::growth::Growth;
 use crate::plan::Planned;
 use crate::profile::{Parts, TopBy};
+use crate::snapshot::SnapshotCommand;
 
 use words::command_of;
-pub(crate) use words::named_brick;
+pub(crate) use words::{named_brick, unserved};
 
 /// A command for the daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,6 +116,7 @@ pub enum Command {
     ChangeQuota(ChangeQuota),
     ListLimits(ListLimits),
     Du(GetSizes),
+    Snapshot(SnapshotCommand),
     PoolStatus,
     /// `mortar top`, which refreshes its screen.
     PoolTop {
@@ -350,7 +352,7 @@ mod tests {
     #[test]
     fn commands_that_are_not_served_say_so_and_what_to_do() {
         for line in
-            ["volume bitrot v enable", "volume geo-replication", "snapshot create s v", "volume barrier v enable"]
+            ["volume bitrot v enable", "volume geo-replication", "snapshot clone c s", "volume barrier v enable"]
         {
             let Err(Misuse::Usage { why, .. }) = check(line) else { panic!("{line}") };
             assert!(why.contains("does not serve it. Instead: "), "{why}");

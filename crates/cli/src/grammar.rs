@@ -7,6 +7,7 @@ mod processes;
 use clap::{Args, Parser, Subcommand};
 
 use crate::access::words::ClientWords;
+use crate::snapshot::SnapshotWords;
 pub use processes::{Brick, Csi, CsiController, CsiDriver, CsiNode, Daemon, Heald, Rebalance};
 
 /// Mortar holds bricks together: a replicated, self-healing file system that speaks GlusterFS.
@@ -71,8 +72,9 @@ pub enum Top {
     Help { surplus: Vec<String> },
     #[command(hide = true, override_usage = "global help")]
     Global { words: Vec<String> },
-    #[command(hide = true)]
-    Snapshot(Unserved),
+    /// Snapshots of volumes
+    #[command(subcommand, infer_subcommands = true)]
+    Snapshot(SnapshotWords),
     #[command(hide = true)]
     NfsGanesha(Unserved),
     /// How much storage bricks would make, and what may fail

@@ -21,6 +21,7 @@ pub mod prompt;
 pub mod quota;
 pub mod run;
 mod shell;
+pub mod snapshot;
 mod state;
 mod top;
 mod upgrade;

@@ -40,6 +40,7 @@ pub fn question(command: &Command) -> Option<&'static str> {
         Command::ChangeQuota(change) if change.action == QuotaAction::Disable => {
             Some("Disabling quota will delete all the quota configuration. Do you want to continue?")
         }
+        Command::Snapshot(command) => crate::snapshot::question(command),
         Command::Growth(growth) => gluster_growth::question(growth),
         _ => None,
     }

@@ -256,6 +256,7 @@ fn introduction(options: &Options, attempt: u64, volume_id: Option<Uuid>) -> Dic
         dict.set(keys::PROMISES, Value::Uint(u64::try_from(believes.as_millis()).unwrap_or(u64::MAX)));
         dict.set(keys::DROPS_MISSING, Value::Int(1));
         dict.set(keys::EVICTIONS, Value::Int(1));
+        dict.set(keys::PAUSES, Value::Int(1));
     }
     if let Some(id) = volume_id {
         dict.set("volume-id", Value::str(id.to_string()));

@@ -22,6 +22,7 @@ pub mod receipts;
 pub mod recent;
 pub mod replicate;
 pub mod shard;
+pub mod snapshot;
 pub mod terminal_text;
 pub mod time_spent;
 pub mod turns;

@@ -20,6 +20,7 @@
 //! | `mortard` | `Mortard`: all parts side by side, for the operations that need several |
 //! | `observe`, `heal`, `bricks` | this node's and the pool's state; questions about heal; brick directories, their ages and marks |
 //! | `quota` | the sizes of folders on the bricks; the rounds that share limits |
+//! | `snapshots` | the cut that takes a snapshot; which bricks hold one |
 //! | `supervisor` | the processes of bricks, heald and rebalances |
 //! | `clients` | port 24007: volfiles, portmap, the witness |
 //! | `connect` | the daemon's own connections to a volume's bricks |
@@ -46,6 +47,7 @@ mod observe;
 mod options;
 mod paths;
 mod quota;
+mod snapshots;
 mod supervisor;
 pub mod switch;
 pub mod volgen;

@@ -176,6 +176,7 @@ impl Handler for Answers {
             | Request::Crawls { .. }
             | Request::Files { .. }
             | Request::Quota { .. }
+            | Request::Snapshot { .. }
             | Request::ServedHosts
             | Request::Trace { .. } => Reply::Error { message: "this is a rebalance, not a heal daemon".to_owned() },
         }

@@ -166,6 +166,13 @@ impl Recalled {
     /// The file has moved to another subvolume. A client that has it open must open it there, while it has a name.
     pub const MOVED: u32 = 0x0400_0000;
 
+    /// A snapshot is being cut. The mount answers when none of its operations is under way, and begins none until
+    /// [`Self::resume`].
+    pub const PAUSE: u32 = 0x0200_0000;
+
+    /// Stands for the cut in such recalls. No inode has this gfid, so no cache drops anything.
+    const CUT: Gfid = Gfid(*b"mortar snapshots");
+
     /// A copy is known to have missed a change of the inode.
     pub const ACCUSED: u32 = 0x4000_0000;
 
@@ -195,6 +202,20 @@ impl Recalled {
     /// The recall of everything by a brick that has evicted this client.
     pub const fn evicted() -> Self {
         Self { gfid: Gfid::NULL, flags: Self::EVICTED, name: None }
+    }
+
+    /// See [`Self::PAUSE`].
+    pub fn pause(cut: u64) -> Self {
+        Self { flags: Self::PAUSE, ..Self::resume(cut) }
+    }
+
+    pub fn resume(cut: u64) -> Self {
+        Self { gfid: Self::CUT, flags: 0, name: Some(cut.to_string().into()) }
+    }
+
+    /// The number of the cut, if this is a pause or its end.
+    pub fn cut(&self) -> Option<u64> {
+        std::str::from_utf8(self.name.as_ref().filter(|_| self.gfid == Self::CUT)?).ok()?.parse().ok()
     }
 
     pub const fn is_evicted(&self) -> bool {

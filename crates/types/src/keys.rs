@@ -131,6 +131,8 @@ pub const HAS_KEY: &str = "mortar.has-key";
 /// In SETVOLUME by our own clients: 1, the client's earlier connection is still open, and this one takes its POSIX locks
 /// over.
 pub const TAKES_LOCKS_OVER: &str = "mortar.takes-locks-over";
+/// In SETVOLUME: the client knows [`crate::Recalled::PAUSE`].
+pub const PAUSES: &str = "mortar.pauses";
 /// In GETSPEC by our own clients: the name of their host, to be shown to the admin.
 pub const HOST_NAME: &str = "mortar.host-name";
 /// In GETSPEC over TLS: the secret of an invitation.

@@ -27,8 +27,13 @@ pub fn findings(site: &Site) -> Vec<Finding> {
         found.extend(volume(site, it));
     }
     found.extend(site.snapshots.iter().map(|name| {
-        Finding::new(Verdict::Stop, Topic::Snapshot, format!("snapshot {name}"), "Mortar has no snapshots.")
-            .advise(format!("Copy what you need from it, then: gluster snapshot delete {name}"))
+        Finding::new(
+            Verdict::Stop,
+            Topic::Snapshot,
+            format!("snapshot {name}"),
+            "Mortar cannot take over snapshots on LVM.",
+        )
+        .advise(format!("Copy what you need from it, then: gluster snapshot delete {name}"))
     }));
     // The finding about the folder says that its hooks and groups are not used.
     if site.settings.dir() != Path::new(DIR) {

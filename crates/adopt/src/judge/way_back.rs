@@ -24,6 +24,12 @@ pub fn findings(files: &Files, state: &PoolConfig, node: Uuid) -> Vec<Finding> {
         let is_glusterfs_job = state.shares_with_glusterfs(volume) && is_stored;
         let mut obstacles = obstacles(volume);
         obstacles.extend(quota::given_back(volume, is_stored));
+        if !volume.snapshots.kept.is_empty() {
+            let text = "GlusterFS cannot serve its snapshots, and would spoil them.";
+            let advice =
+                format!("Copy what you need from them, then run: mortar snapshot delete volume {}", volume.name);
+            obstacles.push(Finding::new(Verdict::Stop, Topic::Snapshot, of_volume(volume), text).advise(advice));
+        }
         obstacles.retain(|finding| !(is_glusterfs_job && finding.topic == Topic::Task));
         if state.access.is_secured(volume) {
             let text = "It is secured by keys, and GlusterFS would let every host in that auth.allow does not refuse.";

@@ -225,6 +225,7 @@ pub(super) fn volume(files: &Files, name: &str, node: Uuid, peers: &[SitePeer]) 
         created_ms: 0,
         task: removal,
         limits: Vec::new(),
+        snapshots: Default::default(),
     };
     let quota_version = info.optional("quota-version")?.unwrap_or(0);
     Ok(SiteVolume { volume, unserved: unserved(&info)?, ports, task, quota_version })

@@ -19,6 +19,7 @@
 pub mod change_list;
 mod folder;
 
+use std::collections::BTreeSet;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -26,6 +27,7 @@ use mortar_sys::file_system::Order;
 use mortar_sys::{Result, at, dirents};
 use mortar_types::keys::{XATTROP_ENTRY_CREATE, XATTROP_ENTRY_DELETE, XATTROP_PURGE_INDEX};
 use mortar_types::{Dict, EntryName, Errno, Gfid, InvalidName};
+use parking_lot::Mutex;
 use rustix::fs::Stat;
 
 use crate::tree::fds::VirtualDir;
@@ -50,6 +52,8 @@ pub(crate) struct Index {
     pending: AtomicU64,
     /// Folders of `indices/entry-changes`.
     changed_dirs: AtomicU64,
+    /// The keys of the marks that were seen not to be zero, since the cut of a snapshot has last cleared this.
+    pub(crate) accusing: Mutex<BTreeSet<String>>,
 }
 
 impl Index {
@@ -76,6 +80,7 @@ impl Index {
             virtual_gfids: [Gfid::random(), Gfid::random(), Gfid::random()],
             pending: AtomicU64::new(0),
             changed_dirs: AtomicU64::new(0),
+            accusing: Mutex::default(),
         };
         index.pending.store(index.folders[PENDING].count()?, Ordering::Release);
         index.changed_dirs.store(index.entry_changes.count()?, Ordering::Release);
@@ -125,6 +130,9 @@ impl Index {
         for (key, value) in answer.iter() {
             let Some(kind) = self.kind_of(key) else { continue };
             let zero = value.as_bytes().is_none_or(|bytes| bytes.iter().all(|byte| *byte == 0));
+            if kind == PENDING && !zero {
+                self.accusing.lock().insert(key.to_owned());
+            }
             pending[kind] = Some(pending[kind] == Some(true) || !zero);
         }
         for kind in [PENDING, DIRTY] {

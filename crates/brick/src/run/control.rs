@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use mortar_api::process::{Reply, Request, StatusReply};
 use mortar_api::quota::QuotaQuestion;
+use mortar_api::snapshot::SnapshotQuestion;
 use mortar_rpc::control::Handler;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -81,6 +82,14 @@ impl Control {
         }
     }
 
+    async fn snapshot(&self, question: SnapshotQuestion) -> Reply {
+        match self.serving.spawn(Arc::clone(&self.brick).answer(question)).await {
+            Ok(Ok(answer)) => Reply::Snapshot { answer },
+            Ok(Err(errno)) => Reply::Error { message: errno.text().to_owned() },
+            Err(_) => Reply::Error { message: "the brick is ending".to_owned() },
+        }
+    }
+
     async fn send(&self, event: Event) -> Reply {
         match self.events.send(event).await {
             Ok(()) => Reply::Ok,
@@ -100,6 +109,7 @@ impl Handler for Control {
             Request::ServedHosts => Reply::ServedHosts { hosts: self.brick.served_hosts() },
             Request::Files { limit } => self.files(limit).await,
             Request::Quota { question } => self.quota(question).await,
+            Request::Snapshot { question } => self.snapshot(question).await,
             _ => Reply::Error { message: "this is a brick, not the heal daemon".to_owned() },
         }
     }

@@ -3,13 +3,14 @@
 
 use std::sync::Arc;
 
-use mortar_api::access::Rights;
+use mortar_api::access::{Rights, SquashedUsers};
 use mortar_logic::guard::{Guard, NOT_LET_IN, Visitor};
+use mortar_logic::snapshot::split_view_name;
 use mortar_rpc::server::{Connection, Peer};
 use mortar_types::fop::Getxattr;
 use mortar_types::keys::{
     COMPOUNDS, COMPOUNDS_VERSION, DISK_SESSION, FILLING, FIRST_ATTRIBUTES, HAS_KEY, LEAD_ASKS_FIRST, LEADS,
-    MANY_GROUPS, PATH_ACCUSES, PLACE, PROMISES, ROOT_GFID, TRACES,
+    MANY_GROUPS, PATH_ACCUSES, PAUSES, PLACE, PROMISES, ROOT_GFID, TRACES,
 };
 use mortar_types::{ClientId, Context, Dict, Errno, Fops, Gfid, Pid, Value};
 use mortar_wire::handshake::SetvolumeReply;
@@ -28,9 +29,13 @@ const RESOLVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 pub(super) const VALUE_BYTES_MAX: usize = 4096;
 
 /// A client that has been admitted.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct AdmittedClient {
     pub(super) root: Root,
+    /// The snapshot that the client reads instead of the brick.
+    pub(super) view: Option<Arc<dyn Fops>>,
+    /// See [`PAUSES`].
+    pub(super) pauses: bool,
     /// The client has given the volume's password, and on a secured volume it is a member too.
     pub(super) trusted: bool,
     /// The client is trusted, or has a member's key. A mount on a member has the password only from its own daemon.
@@ -172,6 +177,7 @@ async fn admit(
     reply.set("child_up", Value::Int(1));
     let process_uuid = text("process-uuid").ok_or_else(|| Refusal::new(Errno::EINVAL, "UUID not specified"))?;
     // GlusterFS's brick reports a wrong brick name only after the other checks, and compares no volume-id in that case.
+    let (wanted, snapshot) = split_view_name(wanted);
     let is_ours = wanted == brick.name;
     if is_ours {
         check_volume_id(brick, params)?;
@@ -194,14 +200,15 @@ async fn admit(
     };
     let rules = brick.options();
     let mut admission = judge(brick, &rules, connection, &identity, &process_uuid).await?;
+    let view = snapshot.map(|number| find_view(brick, number, &folder, &admission.rights)).transpose()?;
     describe_brick(brick, reply);
-    if *brick.began_unfilled.get_or_init(|| is_filling(&*brick.stack.locks)).await {
-        reply.set(FILLING, Value::Int(1));
-    }
-    if let Some(accused) = folder.accused(&*brick.stack.locks).await {
-        reply.set(PATH_ACCUSES, Value::str(accused));
-    }
-    let (root, path) = find_root(brick, connection.id(), &folder).await?;
+    let (root, path) = match view {
+        Some(_) => (Root::WHOLE, folder.path.clone()),
+        None => {
+            describe_tree(brick, &folder, reply).await;
+            find_root(brick, connection.id(), &folder).await?
+        }
+    };
     if path != folder.path {
         // Rights go by paths, and a client may name any gfid.
         identity.subdir = path;
@@ -213,6 +220,8 @@ async fn admit(
     }
     Ok(AdmittedClient {
         root,
+        view,
+        pauses: params.contains(PAUSES),
         trusted,
         is_member: trusted || rules.guard.as_ref().is_some_and(|guard| guard.is_member(&visitor)),
         limits: Limits::of(&rights, root.gfid()).map(Arc::new),
@@ -272,16 +281,20 @@ async fn is_filling(store: &dyn Fops) -> bool {
     store.fop(&Context::internal(Pid(0)), asked).await.is_ok()
 }
 
-/// Tells an admitted client which process the brick is and what it can do.
+/// Tells an admitted client which process the brick is.
 fn describe_brick(brick: &Brick, reply: &mut Dict) {
     reply.set("process-uuid", Value::str(brick.process_uuid.clone()));
     reply.set("clnt-lk-version", Value::Int(0));
     // A pointer in GlusterFS; clients only print it.
     reply.set("transport-ptr", Value::Uint(1));
     // Keys for Mortar's clients. GlusterFS's clients ignore keys that they do not know.
+    reply.set(MANY_GROUPS, Value::Int(1));
+}
+
+/// Tells a client what the brick can do, and how it stands. A view has none of this.
+async fn describe_tree(brick: &Brick, folder: &WantedFolder, reply: &mut Dict) {
     reply.set(COMPOUNDS, Value::Int(COMPOUNDS_VERSION));
     reply.set(PROMISES, Value::Int(1));
-    reply.set(MANY_GROUPS, Value::Int(1));
     reply.set(FIRST_ATTRIBUTES, Value::Int(1));
     reply.set(TRACES, Value::Int(1));
     if brick.lead_role.get().is_some() {
@@ -294,6 +307,20 @@ fn describe_brick(brick: &Brick, reply: &mut Dict) {
     if let Some(place) = brick.place.get() {
         reply.set(PLACE, Value::str(place.to_string()));
     }
+    if *brick.began_unfilled.get_or_init(|| is_filling(&*brick.stack.locks)).await {
+        reply.set(FILLING, Value::Int(1));
+    }
+    if let Some(accused) = folder.accused(&*brick.stack.locks).await {
+        reply.set(PATH_ACCUSES, Value::str(accused));
+    }
+}
+
+/// The checks of folders and of squashed users go by the tree as it is now, so such clients get no view.
+fn find_view(brick: &Brick, number: u64, folder: &WantedFolder, rights: &Rights) -> Result<Arc<dyn Fops>, Refusal> {
+    if folder.path != "/" || rights.folder.is_some() || rights.squash != SquashedUsers::None {
+        return Err(Refusal::new(Errno::EACCES, "A snapshot is mounted whole, by a host that is not squashed"));
+    }
+    brick.stack.store.view(number).ok_or_else(|| Refusal::new(Errno::ENOENT, "The brick does not serve this snapshot"))
 }
 
 fn check_volume_id(brick: &Brick, params: &Dict) -> Result<(), Refusal> {

@@ -11,6 +11,7 @@
 //! gids             the groups of a user, where the brick looks them up
 //! limits           holds a client to its rights
 //! moves            the files that a mover has not yet handed over
+//! cut              the brick's part in taking a snapshot
 //! outdated         accuses the copies that a client has not heard of
 //! subdir           mounts of one directory of the volume
 //! sequence, lead   requests that carry other requests; changes that this brick makes on all copies
@@ -22,6 +23,7 @@
 mod authors;
 mod connection_name;
 mod counters;
+mod cut;
 mod fds;
 mod file_usage;
 mod gids;
@@ -114,6 +116,7 @@ pub struct Brick {
     options: RwLock<Arc<ServerOptions>>,
     sessions: Mutex<HashMap<ClientId, Arc<ClientSession>>>,
     moves: moves::Moves,
+    cuts: cut::Cuts,
     gids: Gids,
     /// Limits the memory that replies to large reads take.
     room: Room,
@@ -145,6 +148,7 @@ impl Brick {
             options: RwLock::new(Arc::new(options)),
             sessions: Mutex::new(HashMap::new()),
             moves: moves::Moves::default(),
+            cuts: cut::Cuts::default(),
             gids: Gids::default(),
             room: Room::default(),
             began: Instant::now(),

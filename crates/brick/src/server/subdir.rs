@@ -81,6 +81,8 @@ async fn descend(stack: &dyn Fops, ctx: &Context, parent: Gfid, name: &str) -> R
 pub struct Root(pub(super) Gfid);
 
 impl Root {
+    pub(super) const WHOLE: Self = Self(Gfid::ROOT);
+
     /// Finds the directory at `path` (`/a/b`) below the volume's root, as `client`: other clients may have made it a
     /// moment ago, or have claimed directories on the path.
     ///

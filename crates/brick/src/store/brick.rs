@@ -10,7 +10,7 @@ use mortar_sys::{Loc, at};
 use mortar_types::fop::{self, Fstat, Open};
 use mortar_types::keys::{IATT_IN_XATTR, USED_SPARE_ROOM};
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_TRUNC};
-use mortar_types::{Context, Effect, Errno, Iatt, Outcome, Reply, Request, Value};
+use mortar_types::{Context, Effect, Errno, Gfid, Iatt, Outcome, Reply, Request, Value};
 use rustix::fs::Stat;
 
 use crate::done::{Done, once};
@@ -38,8 +38,8 @@ use crate::store::upkeep::landfill::Landfill;
 use crate::store::upkeep::shared_sync::SharedSync;
 use crate::store::upkeep::space::Room;
 use crate::store::upkeep::spare_room::is_answered;
-use crate::tree::Tree;
 use crate::tree::options::StoreOptions;
+use crate::tree::{Tree, past};
 
 /// All state of a store. The parts that perform requests borrow from it, each only what it uses.
 pub(crate) struct StoreParts {
@@ -52,7 +52,7 @@ pub(crate) struct StoreParts {
     pub(crate) is_uncommitted: AtomicBool,
     pub(super) quota: Quota,
     room: Room,
-    aside: Aside,
+    pub(super) aside: Aside,
     shared_sync: SharedSync,
     done: Done,
     /// Device and inode number of `.glusterfs`.
@@ -98,8 +98,15 @@ impl StoreParts {
     pub(super) fn reconfigure(&self, options: StoreOptions) {
         self.quota.follow(options.quota.clone());
         self.tree.settings.replace(options);
+        self.follow_snapshots();
         self.room.forget();
         self.own_root();
+    }
+
+    /// Deletes the snapshots that the options no longer name.
+    pub(super) fn follow_snapshots(&self) {
+        self.tree.past.follow(&self.tree.settings.get().snapshots);
+        past::merge_deleted(&self.tree);
     }
 
     /// Gives the volume's root the owner that the options name. Best effort: the volume is served without it, too.
@@ -108,7 +115,9 @@ impl StoreParts {
         let root = Loc::Fd(self.tree.root.as_fd());
         let is_owned =
             |stat: &Stat| uid.is_none_or(|uid| uid == stat.st_uid) && gid.is_none_or(|gid| gid == stat.st_gid);
-        let owned = root.stat().and_then(|stat| if is_owned(&stat) { Ok(()) } else { at::chown(root, uid, gid) });
+        let own =
+            || self.tree.saver().inode(&self.tree.inodes.get(Gfid::ROOT)).and_then(|()| at::chown(root, uid, gid));
+        let owned = root.stat().and_then(|stat| if is_owned(&stat) { Ok(()) } else { own() });
         if let Err(errno) = owned {
             tracing::error!(%errno, "cannot give the brick's root the owner of storage.owner-uid and storage.owner-gid");
         }
@@ -126,8 +135,11 @@ impl StoreParts {
 
     fn perform_unless_done(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         let is_of_attributes = matches!(request.effect(), Effect::Attributes | Effect::Xattrs | Effect::Marks);
-        let _changing =
-            request.gfid().filter(|_| is_of_attributes).map(|gfid| self.changes().attributes(ctx, &request, gfid));
+        let _changing = request
+            .gfid()
+            .filter(|_| is_of_attributes)
+            .map(|gfid| self.changes().attributes(ctx, &request, gfid))
+            .transpose()?;
         let Some(answer) = self.done.of(ctx, &mut request) else { return self.perform_and_tell(ctx, request) };
         let created = if let Request::Create(create) = &request { Some(create.flags) } else { None };
         let mut is_first = false;

@@ -1,14 +1,15 @@
 //! The one place where a file's contents change, and where a change of names begins.
 //!
 //! Each change passes the same steps: the reserve of free space, the intent log, the list of changes, the count
-//! for quota, and the [watchers](crate::tree::watchers). The crate's `clippy.toml` keeps the system calls that change contents here.
+//! for quota, and the records of [the past](crate::tree::past). The crate's `clippy.toml` keeps the system calls that change contents here.
 
 use std::ops::Range;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
 use mortar_sys::file::AllocFlags;
-use mortar_sys::{Loc, Result, file};
+use mortar_sys::{Loc, Result, at, dirents, file};
+use mortar_types::fop::{Fxattrop, Xattrop};
 use mortar_types::open_flags::{O_ACCMODE, O_RDWR, O_WRONLY};
 use mortar_types::{Context, Dict, Effect, EntryName, Errno, Fd, Gfid, Iatt, Request};
 use parking_lot::MutexGuard;
@@ -22,8 +23,8 @@ use crate::store::upkeep::synced_writes::{BegunWrite, IntendedWrite};
 use crate::tree::Tree;
 use crate::tree::fds::OpenFile;
 use crate::tree::inode::{Changing, Inode};
-use crate::tree::resolve::Parent;
-use crate::tree::watchers::{Change, Watched};
+use crate::tree::past::is_saved_xattr;
+use crate::tree::resolve::{Parent, is_dir};
 
 /// Zeroes written at a time where the file system cannot zero a range itself.
 static ZEROES: [u8; 128 * 1024] = [0; 128 * 1024];
@@ -68,14 +69,24 @@ pub(crate) type Name<'a> = (&'a Parent, &'a EntryName);
 /// A change of names under way. The caller holds the entry locks, and keeps this until the change has ended.
 #[must_use]
 pub(crate) struct NameChange<'a> {
-    _watched: (Option<Watched<'a>>, Watched<'a>),
+    tree: &'a Tree,
+    /// The name that may be free afterwards.
+    freed: Name<'a>,
     _counted: Option<NamesCounted<'a>>,
+}
+
+impl Drop for NameChange<'_> {
+    fn drop(&mut self) {
+        self.tree.saver().after_name(self.freed.0, self.freed.1);
+    }
 }
 
 impl<'a> Changes<'a> {
     /// The step before a name is removed, or is given to `coming`.
     pub(crate) fn name(&self, ctx: &Context, name: Name<'a>, coming: Option<&Arc<Inode>>) -> Result<NameChange<'a>> {
-        Ok(NameChange { _watched: (None, self.watch(name)?), _counted: self.quota.names(ctx, name, None, coming) })
+        self.before_name(name)?;
+        coming.iter().try_for_each(|inode| self.tree.saver().inode(inode))?;
+        Ok(NameChange { tree: self.tree, freed: name, _counted: self.quota.names(ctx, name, None, coming) })
     }
 
     /// As [`Self::name`], for a name that is made, and so takes up space.
@@ -86,16 +97,36 @@ impl<'a> Changes<'a> {
 
     /// The step before a rename.
     pub(crate) fn moved_name(&self, ctx: &Context, old: Name<'a>, new: Name<'a>) -> Result<NameChange<'a>> {
-        let watched = (Some(self.watch(old)?), self.watch(new)?);
-        Ok(NameChange { _watched: watched, _counted: self.quota.names(ctx, new, Some(old), None) })
+        [old, new].into_iter().try_for_each(|name| self.before_name(name))?;
+        Ok(NameChange { tree: self.tree, freed: old, _counted: self.quota.names(ctx, new, Some(old), None) })
     }
 
-    fn watch(&self, (parent, name): Name<'a>) -> Result<Watched<'a>> {
+    fn before_name(&self, (parent, name): Name<'a>) -> Result<()> {
         debug_assert!(parent.inode.are_entries_changing(), "a name changes only under the lock of its directory");
         if self.tree.settings.get().lists_changes {
             self.syncing.change_list.note(parent.gfid());
         }
-        self.tree.watchers.begin(Change::Name { parent: parent.gfid(), name }, parent.at(name))
+        self.tree.saver().name(parent, name)
+    }
+
+    /// The step before a directory is removed or replaced, which must be empty unless it goes `with_all` below it.
+    pub(crate) fn directory(&self, dir: BorrowedFd<'_>, with_all: bool) -> Result<()> {
+        if !self.tree.past.is_saving() {
+            return Ok(());
+        }
+        let is_dots = |entry: dirents::Entry| matches!(&entry.name[..], b"." | b"..");
+        if !with_all && !dirents::list(at::open_dir(dir, b".")?.as_fd(), 0, is_dots)? {
+            return Err(Errno::ENOTEMPTY);
+        }
+        self.tree.saver().tree(dir)
+    }
+
+    /// The step before a new directory takes the handle, which an older one elsewhere may have.
+    pub(crate) fn displaced_directory(&self, gfid: Gfid) -> Result<()> {
+        match self.tree.past.is_saving().then(|| self.tree.find(gfid)) {
+            Some(Ok(older)) if is_dir(&older.loc().stat()?) => self.directory(older.dir()?.as_fd(), true),
+            _ => Ok(()),
+        }
     }
 
     /// The step before a file gets another name. The intent log can no longer promise it under its first one.
@@ -116,7 +147,7 @@ impl<'a> Changes<'a> {
         ctx: &Context,
         request: &Request,
         gfid: Gfid,
-    ) -> (Changing, Option<SizeCounted<'a>>) {
+    ) -> Result<(Changing, Option<SizeCounted<'a>>)> {
         if change_list::lists_attributes(ctx, request) && self.tree.settings.get().lists_changes {
             self.syncing.change_list.note(gfid);
         }
@@ -124,8 +155,11 @@ impl<'a> Changes<'a> {
         let may_count = request.effect() != Effect::Marks || super::quota::sharded_size(request).is_some();
         let altered = if request.effect() == Effect::Attributes { Altered::Attributes } else { Altered::Xattrs };
         let inode = self.tree.inodes.get(gfid);
+        if self.tree.past.is_saving() && !is_of_marks(request) {
+            self.tree.saver().inode(&inode)?;
+        }
         let counted = may_count.then(|| self.quota.size(ctx, &inode, altered)).flatten();
-        (inode.changing(), counted)
+        Ok((inode.changing(), counted))
     }
 
     /// Writes to a file whose attributes are `pre`. The caller holds the inode's lock, and syncs the write if it
@@ -187,7 +221,10 @@ impl<'a> Changes<'a> {
     /// Writes bytes of the intent log again. The replay sets the file's times itself, and is never short of room.
     pub(crate) fn restore(&self, gfid: Gfid, file: BorrowedFd<'_>, offset: u64, data: &[u8]) -> Result<usize> {
         let range = offset..offset.saturating_add(data.len() as u64);
-        let _watched = self.tree.watchers.begin(Change::Contents { gfid, range }, Loc::Fd(file))?;
+        // A file that is made anew has no name yet.
+        if Loc::Fd(file).stat()?.st_nlink > 0 {
+            self.tree.saver().contents(&self.tree.inodes.get(gfid), file, &range)?;
+        }
         write_at(file, offset, data)
     }
 
@@ -201,11 +238,19 @@ impl<'a> Changes<'a> {
     ) -> Result<Edited> {
         let loc = Loc::Fd(open.fd());
         let _counted = (range.end > pre.size).then(|| self.quota.size(ctx, &open.inode, Altered::Contents(open.fd())));
-        let _watched = self.tree.watchers.begin(Change::Contents { gfid: open.inode.gfid, range }, loc)?;
+        self.tree.saver().contents(&open.inode, open.fd(), &range)?;
         let bytes = change()?;
         self.tree.attributes().touch_contents(ctx, &open.inode, loc);
         Ok(Edited { bytes, pre, post: self.tree.attributes().iatt(&open.inode, loc)? })
     }
+}
+
+/// Whether the request changes only xattrs that no snapshot shows.
+fn is_of_marks(request: &Request) -> bool {
+    let (Request::Xattrop(Xattrop { dict, .. }) | Request::Fxattrop(Fxattrop { dict, .. })) = request else {
+        return false;
+    };
+    !dict.iter().flat_map(Dict::keys).any(|key| is_saved_xattr(key.as_bytes()))
 }
 
 #[expect(clippy::disallowed_methods, reason = "contents change here")]

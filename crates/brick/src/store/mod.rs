@@ -9,6 +9,7 @@
 //! changes   the steps that every change of contents or names takes
 //! fops/     one file for each family of requests
 //! quota/    the sizes of folders, and their limits
+//! snapshots what the store does for a snapshot; `view` serves one
 //! upkeep/   syncs, replay, free space, the landfill, the health check
 //! ```
 //!
@@ -25,7 +26,9 @@ mod changes;
 mod fops;
 mod opening;
 mod quota;
+mod snapshots;
 mod upkeep;
+mod view;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +48,6 @@ use crate::tree::open_flags;
 
 pub use crate::tree::modes::ModeRule;
 pub use crate::tree::options::{HealthFailure, OnHealthFailure, OpenError, Reserve, StoreOptions};
-pub use crate::tree::watchers::{Change, Watcher, Watchers};
 pub(crate) use fops::below::Whereabouts;
 pub use opening::{initialise, needs_replay};
 
@@ -270,10 +272,18 @@ impl Store {
             | Request::CopyFileRange(_)
             | Request::Truncate(_)
             | Request::Ftruncate(_) => true,
-            Request::Open(open) => open.flags & open_flags::O_TRUNC != 0 && self.brick.intents.holds(open.gfid),
+            Request::Open(open) => {
+                let may_copy = || self.brick.tree.saver().may_copy(open.gfid, &(0..u64::MAX));
+                open.flags & open_flags::O_TRUNC != 0 && (self.brick.intents.holds(open.gfid) || may_copy())
+            }
             Request::Write(write) => {
                 write.data.len() > INLINE_IO_BYTES
                     || self.brick.syncing().must_sync_before(write.gfid, write.offset)
+                    || self
+                        .brick
+                        .tree
+                        .saver()
+                        .may_copy(write.gfid, &(write.offset..write.offset.saturating_add(write.data.len() as u64)))
                     || fops::data::sync_after(write).is_some()
                     || write.flags & open_flags::O_DSYNC != 0
                     || self.brick.tree.fds.is_synced(write.fd)

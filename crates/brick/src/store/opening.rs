@@ -25,8 +25,8 @@ use crate::tree::handle_path::{HIDDEN_DIR, HandlePath, ROOT_HANDLE_TEXT, parse_g
 use crate::tree::identities::IdentityTable;
 use crate::tree::inode::InodeTable;
 use crate::tree::options::{OpenError, StoreOptions};
+use crate::tree::past::Past;
 use crate::tree::resolve::is_dir;
-use crate::tree::watchers::Watchers;
 
 /// The inode cache gets the process's descriptors divided by this number. The rest is for connections and other files.
 const DESCRIPTORS_FOR_CACHE_SHARE: u64 = 2;
@@ -42,6 +42,7 @@ impl StoreParts {
         health::sign(&brick.tree.root);
         brick.mark_listed_changes();
         brick.own_root();
+        brick.follow_snapshots();
         brick.quota.follow(brick.tree.settings.get().quota.clone());
         Ok(brick)
     }
@@ -101,7 +102,6 @@ fn open_root(options: &StoreOptions) -> std::result::Result<OwnedFd, OpenError> 
 fn prepare_hidden(root: BorrowedFd<'_>, options: &StoreOptions) -> std::result::Result<(), OpenError> {
     former_contents::set_aside(root).map_err(failed(options, "mortar/aside"))?;
     make_layout(root).map_err(failed(options, ""))?;
-    empty_unlinked(root, &options.watchers).map_err(failed(options, "unlink"))?;
     adopt_old_landfill(root).map_err(failed(options, "landfill"))
 }
 
@@ -119,7 +119,10 @@ fn open_parts(root: Arc<OwnedFd>, options: StoreOptions) -> std::result::Result<
     let intents = Intents::open(Arc::clone(&root), file_system.order).map_err(failed(&options, "mortar"))?;
     let aside = Aside::open(root.as_fd()).map_err(failed(&options, "mortar/aside"))?;
     let known = IdentityTable::new(hidden_stat.st_dev, file_system.has_exact_change_times);
-    let tree = Tree::new(root, file_system, options, InodeTable::new(inodes_max), known);
+    let past =
+        Past::open(Arc::clone(&root), options.volume_id, file_system.order).map_err(failed(&options, "mortar/past"))?;
+    let tree = Tree::new(root, file_system, options, InodeTable::new(inodes_max), known, past);
+    empty_unlinked(&tree).map_err(failed(&tree.settings.get(), "unlink"))?;
     tree.settle_staged_handles().map_err(failed(&tree.settings.get(), "mortar"))?;
     Ok(OpenedBrick { tree, hidden: (hidden_stat.st_dev, hidden_stat.st_ino), index, change_list, intents, aside })
 }
@@ -169,19 +172,19 @@ fn make_dir(dir: BorrowedFd<'_>, name: &[u8], mode: u32) -> Result<()> {
 }
 
 /// Removes files that were open when their last name was removed, because no client has them open after a restart, and
-/// the scratch files in `.glusterfs/mortar`. On a disk that can only be read they stay.
-fn empty_unlinked(root: BorrowedFd<'_>, watchers: &Watchers) -> Result<()> {
+/// the scratch files in `.glusterfs/mortar`. They stay on a disk that can only be read, or has no room for their records.
+fn empty_unlinked(tree: &Tree) -> Result<()> {
     for (folder, has_files) in [(&b".glusterfs/unlink"[..], true), (b".glusterfs/mortar", false)] {
-        let dir = at::open_dir(root, folder)?;
+        let dir = at::open_dir(tree.root_fd(), folder)?;
         for name in dirents::names(dir.as_fd())?.into_iter().filter(|name| name != intents::NAME) {
             let removed = match parse_gfid(&name) {
-                Some(gfid) if has_files => watchers.free(gfid, dir.as_fd(), &name),
+                Some(gfid) if has_files => tree.saver().free(&tree.inodes.get(gfid), dir.as_fd(), &name),
                 // A staged handle.
                 Some(_) => continue,
                 None => at::unlink(dir.as_fd(), &name),
             };
             match removed {
-                Ok(()) | Err(Errno::EISDIR | Errno::EROFS) => {}
+                Ok(()) | Err(Errno::EISDIR | Errno::EROFS | Errno::ENOSPC) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -28,7 +28,6 @@ use crate::tree::Tree;
 use crate::tree::handle_path::{HandlePath, unlinked_path};
 use crate::tree::inode::Inode;
 use crate::tree::resolve::{Parent, gfid_of, has_link_mode, is_dir};
-use crate::tree::watchers::Change;
 
 /// An inode without a gfid that changed within this time may be one that is being made: it is left alone
 /// (`posix-helpers.c: posix_is_file_fresh`, 1 s).
@@ -100,11 +99,7 @@ impl Handles<'_> {
     /// it.
     pub(crate) fn make_new(&self, inode: &Inode, make: impl Fn(&HandlePath) -> Result<()>) -> Result<()> {
         let path = HandlePath::new(inode.gfid);
-        let attempt = || {
-            let handle = Loc::At(self.tree.root.as_fd(), path.as_bytes());
-            let _watched = self.tree.watchers.begin(Change::Inode { gfid: inode.gfid }, handle)?;
-            self.make(&path, &make)
-        };
+        let attempt = || self.tree.saver().inode(inode).and_then(|()| self.make(&path, &make));
         match attempt() {
             Err(Errno::EEXIST) if self.remove_if_orphan(inode, &path)? => attempt(),
             result => result,
@@ -182,9 +177,8 @@ impl Handles<'_> {
             Err(error) => return Err(error),
         }
         tracing::info!(gfid = %inode.gfid, %name, "repaired the handle of a file");
-        self.make_new(inode, |path| {
-            at::link(parent.fd.as_fd(), name.as_bytes(), self.tree.root.as_fd(), path.as_bytes())
-        })
+        // Not `make_new`, which would save that the file did not exist.
+        self.make(&path, |path| at::link(parent.fd.as_fd(), name.as_bytes(), self.tree.root.as_fd(), path.as_bytes()))
     }
 
     /// Takes the handle from a link file, so that the symlink, fifo or device that it stood for can have it. The link
@@ -226,7 +220,7 @@ impl Handles<'_> {
 
     /// Removes the handle of a file, or the file where it is parked.
     pub(crate) fn free(&self, inode: &Inode, path: &[u8]) -> Result<()> {
-        self.tree.watchers.free(inode.gfid, self.tree.root.as_fd(), path)
+        self.tree.saver().free(inode, self.tree.root.as_fd(), path)
     }
 
     /// Removes a directory's handle if it names this place.
@@ -272,6 +266,9 @@ impl Handles<'_> {
             return Ok(inode);
         }
         let stored = gfid_of(loc)?.filter(|gfid| !gfid.is_null());
+        if stored.is_none() && gfid_req.is_some() {
+            self.tree.saver().name(parent, name)?;
+        }
         let inode = self.tree.inodes.get(stored.map_or_else(|| give_gfid(loc, stat, gfid_req), Ok)?);
         if stored.is_none() || !is_dir(stat) && stat.st_nlink == 1 {
             // The handle that was checked earlier has been removed by hand, or leads to another inode.

@@ -14,6 +14,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::intents::Stamp;
 use crate::tree::counted_file::CountedFile;
+use crate::tree::past::Saved;
 use crate::tree::streak::Streak;
 
 /// Something read from disk once.
@@ -94,6 +95,8 @@ pub(crate) struct Inode {
     streak: Mutex<Streak>,
     /// Outlasts [`Self::forget`], which comes in the middle of a change.
     counted: Mutex<Option<Box<CountedFile>>>,
+    /// Also the lock of its records in [the past](crate::tree::past).
+    past: Mutex<Option<Saved>>,
 }
 
 /// See [`Inode::changing`].
@@ -117,6 +120,7 @@ impl Inode {
             memory: Mutex::new(InodeFacts::NOTHING),
             streak: Mutex::default(),
             counted: Mutex::default(),
+            past: Mutex::default(),
         }
     }
 
@@ -153,6 +157,15 @@ impl Inode {
 
     pub(crate) fn counted(&self) -> MutexGuard<'_, Option<Box<CountedFile>>> {
         self.counted.lock()
+    }
+
+    pub(crate) fn past(&self) -> MutexGuard<'_, Option<Saved>> {
+        self.past.lock()
+    }
+
+    /// `None` instead of waiting.
+    pub(crate) fn try_past(&self) -> Option<MutexGuard<'_, Option<Saved>>> {
+        self.past.try_lock()
     }
 
     /// Returns a guard that the caller holds during any change other than a write. The file has no streak meanwhile.

@@ -15,7 +15,7 @@
 //!              permission     mode bits and ACLs (acl_text has their text form, modes the volume's masks)
 //! open files   fds            the table of fd numbers
 //!              open_files     the file that a request's fd stands for (open_flags: how it is opened)
-//! changing     watchers       who is told before and after each change
+//! changing     past/          what is saved before a change, for snapshots
 //! options      options        what a store is opened with (settings holds the current ones)
 //! ```
 
@@ -35,13 +35,13 @@ pub(crate) mod modes;
 pub(crate) mod open_files;
 pub(crate) mod open_flags;
 pub(crate) mod options;
+pub(crate) mod past;
 pub(crate) mod permission;
 pub(crate) mod removed_dirs;
 pub(crate) mod resolve;
 pub(crate) mod settings;
 pub(crate) mod staged_handles;
 pub(crate) mod streak;
-pub(crate) mod watchers;
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -53,10 +53,10 @@ use held_files::HeldFiles;
 use identities::IdentityTable;
 use inode::InodeTable;
 use options::StoreOptions;
+use past::Past;
 use removed_dirs::RemovedDirs;
 use settings::Settings;
 use tokio::sync::RwLock;
-use watchers::Watchers;
 
 /// The brick's directory, and all that is remembered of it.
 ///
@@ -75,7 +75,7 @@ pub(crate) struct Tree {
     pub(crate) held: HeldFiles,
     pub(crate) fds: FdTable,
     pub(crate) dir_handles: handles::DirHandleWrites,
-    pub(crate) watchers: Watchers,
+    pub(crate) past: Past,
     /// Every change holds this for reading, so that a barrier can hold it for writing. Taken before any inode's lock.
     pub(crate) barrier: Arc<RwLock<()>>,
 }
@@ -87,11 +87,12 @@ impl Tree {
         options: StoreOptions,
         inodes: InodeTable,
         known: IdentityTable,
+        past: Past,
     ) -> Self {
         Self {
             root,
             file_system,
-            watchers: options.watchers.clone(),
+            past,
             barrier: Arc::default(),
             settings: Settings::new(options),
             inodes,

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mortar_logic::quota::QuotaTerms;
+use mortar_logic::snapshot::SnapshotTerms;
 use mortar_types::{Errno, Gfid};
 
 use crate::tree::modes::ModeRule;
-use crate::tree::watchers::Watchers;
 
 /// Space kept free for heal and for the file system itself (`storage.reserve`).
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -86,8 +86,8 @@ pub struct StoreOptions {
     pub dirty_watchlist: Vec<String>,
     /// The brick is a replica: inodes whose names or attributes changed just before a crash get a dirty mark at the next start.
     pub lists_changes: bool,
-    /// Told of every change, from the replay at the start on.
-    pub watchers: Watchers,
+    /// The snapshots that the pool has.
+    pub snapshots: SnapshotTerms,
     /// `None`: the brick counts nothing.
     pub quota: Option<QuotaTerms>,
 }
@@ -118,7 +118,7 @@ impl StoreOptions {
             pending_watchlist: vec!["trusted.afr.".to_owned(), "trusted.ec.dirty".to_owned()],
             dirty_watchlist: vec!["trusted.afr.dirty".to_owned()],
             lists_changes: false,
-            watchers: Watchers::default(),
+            snapshots: SnapshotTerms::default(),
             quota: None,
         }
     }

@@ -10,7 +10,7 @@ use mortar_types::{Context, Errno};
 use rustix::fs::Stat;
 
 use crate::tree::open_flags::{O_ACCMODE, O_EXEC, O_RDWR, O_TRUNC, O_WRONLY};
-use crate::tree::resolve::is_symlink;
+use crate::tree::resolve::{S_IFLNK, S_IFMT};
 
 const READ: u32 = 4;
 const WRITE: u32 = 2;
@@ -45,19 +45,36 @@ pub(crate) fn is_privileged(ctx: &Context) -> bool {
     ctx.uid == 0 || ctx.is_internal()
 }
 
+/// The owner, group and mode of an inode.
+#[derive(Clone, Copy)]
+pub(crate) struct Ownership {
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    pub(crate) mode: u32,
+}
+
 /// EACCES unless the caller has the wanted permissions.
 pub(crate) fn permit(ctx: &Context, loc: Loc<'_>, stat: &Stat, want: Want) -> Result<()> {
-    if is_privileged(ctx) || is_symlink(stat) || ctx.overrides_mode && ctx.uid == stat.st_uid {
+    let acl = || match xattr::get(loc, XATTR_ACL_ACCESS.as_bytes()) {
+        Err(Errno::EOPNOTSUPP) => Ok(None),
+        acl => acl,
+    };
+    permit_by(ctx, Ownership { uid: stat.st_uid, gid: stat.st_gid, mode: stat.st_mode }, acl, want)
+}
+
+/// As [`permit`]. `acl` reads the inode's ACL.
+pub(crate) fn permit_by(
+    ctx: &Context,
+    inode: Ownership,
+    acl: impl FnOnce() -> Result<Option<Vec<u8>>>,
+    want: Want,
+) -> Result<()> {
+    if is_privileged(ctx) || inode.mode & S_IFMT == S_IFLNK || ctx.overrides_mode && ctx.uid == inode.uid {
         return Ok(());
     }
-    let acl = match xattr::get(loc, XATTR_ACL_ACCESS.as_bytes()) {
-        Ok(acl) => acl,
-        Err(Errno::EOPNOTSUPP) => None,
-        Err(error) => return Err(error),
-    };
-    let granted = match acl.as_deref().and_then(Acl::parse) {
-        Some(acl) => acl.grants(ctx, stat, want.0),
-        None => mode_grants(ctx, stat, want.0),
+    let granted = match acl()?.as_deref().and_then(Acl::parse) {
+        Some(acl) => acl.grants(ctx, inode, want.0),
+        None => mode_grants(ctx, inode, want.0),
     };
     if granted { Ok(()) } else { Err(Errno::EACCES) }
 }
@@ -77,15 +94,15 @@ fn in_group(ctx: &Context, gid: u32) -> bool {
     ctx.gid == gid || ctx.groups.contains(&gid)
 }
 
-fn mode_grants(ctx: &Context, stat: &Stat, want: u32) -> bool {
-    let shift = if ctx.uid == stat.st_uid {
+fn mode_grants(ctx: &Context, inode: Ownership, want: u32) -> bool {
+    let shift = if ctx.uid == inode.uid {
         6
-    } else if in_group(ctx, stat.st_gid) {
+    } else if in_group(ctx, inode.gid) {
         3
     } else {
         0
     };
-    (stat.st_mode >> shift) & want == want
+    (inode.mode >> shift) & want == want
 }
 
 /// `system.posix_acl_access`: u32 version 2, then entries of u16 tag, u16 permissions, u32 id, little-endian
@@ -114,19 +131,19 @@ impl<'a> Acl<'a> {
     }
 
     /// The access check algorithm of acl(5). Linux departs from it: with an empty mask, the mode alone decides.
-    fn grants(&self, ctx: &Context, stat: &Stat, want: u32) -> bool {
+    fn grants(&self, ctx: &Context, inode: Ownership, want: u32) -> bool {
         let mask = self.entries().find(|(tag, ..)| *tag == MASK).map_or(7, |(_, bits, _)| bits);
         if mask == 0 {
-            return mode_grants(ctx, stat, want);
+            return mode_grants(ctx, inode, want);
         }
         let mut group_matched = false;
         let mut group_granted = false;
         let mut other = 0;
         for (tag, bits, id) in self.entries() {
             match tag {
-                USER_OBJ if ctx.uid == stat.st_uid => return bits & want == want,
+                USER_OBJ if ctx.uid == inode.uid => return bits & want == want,
                 USER if ctx.uid == id => return bits & mask & want == want,
-                GROUP_OBJ if in_group(ctx, stat.st_gid) => {
+                GROUP_OBJ if in_group(ctx, inode.gid) => {
                     group_matched = true;
                     group_granted |= bits & mask & want == want;
                 }
@@ -146,12 +163,8 @@ impl<'a> Acl<'a> {
 mod tests {
     use super::*;
 
-    fn stat_of(uid: u32, gid: u32) -> Stat {
-        let dir = std::fs::File::open(".").expect("it is there");
-        let mut stat = rustix::fs::fstat(&dir).expect("it is open");
-        stat.st_uid = uid;
-        stat.st_gid = gid;
-        stat
+    const fn owned_by(uid: u32, gid: u32) -> Ownership {
+        Ownership { uid, gid, mode: 0 }
     }
 
     fn caller(uid: u32, gid: u32, groups: &[u32]) -> Context {
@@ -160,12 +173,12 @@ mod tests {
 
     #[test]
     fn the_first_matching_class_decides() {
-        let mut stat = stat_of(10, 20);
-        stat.st_mode = 0o040_057;
-        assert!(!mode_grants(&caller(10, 20, &[]), &stat, READ), "the owner has no bits, though others have");
-        assert!(mode_grants(&caller(11, 99, &[20]), &stat, READ | EXECUTE));
-        assert!(!mode_grants(&caller(11, 20, &[]), &stat, WRITE));
-        assert!(mode_grants(&caller(12, 99, &[]), &stat, 7));
+        let mut inode = owned_by(10, 20);
+        inode.mode = 0o040_057;
+        assert!(!mode_grants(&caller(10, 20, &[]), inode, READ), "the owner has no bits, though others have");
+        assert!(mode_grants(&caller(11, 99, &[20]), inode, READ | EXECUTE));
+        assert!(!mode_grants(&caller(11, 20, &[]), inode, WRITE));
+        assert!(mode_grants(&caller(12, 99, &[]), inode, 7));
     }
 
     fn entry(tag: u16, bits: u16, id: u32) -> Vec<u8> {
@@ -175,11 +188,11 @@ mod tests {
     #[test]
     fn with_an_empty_mask_a_named_user_counts_among_the_others() {
         let entries = [entry(USER, 7, 30), entry(MASK, 0, u32::MAX), entry(OTHER, 5, u32::MAX)].concat();
-        let mut stat = stat_of(10, 20);
-        stat.st_mode = 0o040_705;
-        assert!(Acl(&entries).grants(&caller(30, 1, &[]), &stat, READ));
-        assert!(!Acl(&entries).grants(&caller(30, 1, &[]), &stat, WRITE));
-        assert!(!Acl(&entries).grants(&caller(30, 20, &[]), &stat, READ), "the file's group has no bits");
+        let mut inode = owned_by(10, 20);
+        inode.mode = 0o040_705;
+        assert!(Acl(&entries).grants(&caller(30, 1, &[]), inode, READ));
+        assert!(!Acl(&entries).grants(&caller(30, 1, &[]), inode, WRITE));
+        assert!(!Acl(&entries).grants(&caller(30, 20, &[]), inode, READ), "the file's group has no bits");
     }
 
     #[test]
@@ -195,12 +208,12 @@ mod tests {
         ]
         .concat();
         let acl = Acl::parse(&bytes).expect("well formed");
-        let stat = stat_of(10, 20);
-        assert!(acl.grants(&caller(10, 1, &[]), &stat, 7), "the mask is not for the owner");
-        assert!(acl.grants(&caller(30, 1, &[]), &stat, READ | EXECUTE));
-        assert!(!acl.grants(&caller(30, 1, &[]), &stat, WRITE));
-        assert!(acl.grants(&caller(31, 20, &[40]), &stat, READ), "any matching group may grant");
-        assert!(!acl.grants(&caller(31, 20, &[]), &stat, READ));
+        let inode = owned_by(10, 20);
+        assert!(acl.grants(&caller(10, 1, &[]), inode, 7), "the mask is not for the owner");
+        assert!(acl.grants(&caller(30, 1, &[]), inode, READ | EXECUTE));
+        assert!(!acl.grants(&caller(30, 1, &[]), inode, WRITE));
+        assert!(acl.grants(&caller(31, 20, &[40]), inode, READ), "any matching group may grant");
+        assert!(!acl.grants(&caller(31, 20, &[]), inode, READ));
         assert!(Acl::parse(&bytes[..7]).is_none());
     }
 }

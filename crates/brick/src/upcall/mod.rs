@@ -39,6 +39,7 @@ mod lost_mounts;
 mod memory;
 mod moved_files;
 mod orphans;
+mod pausing;
 mod recalls;
 mod removed_files;
 mod silence;

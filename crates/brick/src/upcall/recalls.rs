@@ -65,6 +65,11 @@ impl Recalls {
         tokio::time::timeout_at(by, &mut recall.answered).await.is_ok()
     }
 
+    /// As [`Self::is_answered`], but false for a client that was given up.
+    pub(super) async fn is_answered_itself(&self, recall: &mut Recall, by: Instant) -> bool {
+        tokio::time::timeout_at(by, &mut recall.answered).await.is_ok_and(|answer| answer.is_ok())
+    }
+
     /// Removes a recall whose answer is no longer awaited.
     pub(super) fn forget(&self, recall: &Recall) {
         self.inner.lock().waiting.remove(&(recall.client, recall.id));

@@ -1,5 +1,4 @@
-//! Random fops on the store and on a small POSIX model in memory: the same answers, the same tree. The
-//! records of the changes add up to what is on the disk.
+//! Random fops on the store and on a small POSIX model in memory: the same answers, the same tree.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +8,6 @@ use mortar_types::{Errno, Fd, Gfid};
 use proptest::prelude::*;
 
 use crate::support::Brick;
-use crate::watchers::Ledger;
 
 /// Names are few, so that operations meet.
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -228,7 +226,7 @@ impl Model {
 }
 
 /// Performs one operation on both; returns the brick, which a restart replaces.
-fn step(brick: Brick, model: &mut Model, ledger: &Ledger, op: &Op) -> Brick {
+fn step(brick: Brick, model: &mut Model, op: &Op) -> Brick {
     match op {
         Op::Create { dir, name } => {
             let (dir, name) = (model.dir(*dir), NAMES[*name]);
@@ -330,7 +328,7 @@ fn step(brick: Brick, model: &mut Model, ledger: &Ledger, op: &Op) -> Brick {
         Op::Close => model.open.drain(..).for_each(|(gfid, fd)| brick.release(gfid, fd)),
         Op::Reopen => {
             model.open.clear();
-            return brick.reopened_as(|root| ledger.options(root));
+            return brick.reopened();
         }
     }
     brick
@@ -379,16 +377,13 @@ proptest! {
 
     #[test]
     fn the_store_behaves_like_the_model(ops in prop::collection::vec(op(), 1..80)) {
-        let Some(brick) = Brick::new() else { return Ok(()) };
-        let (mut model, ledger) = (Model::new(), Ledger::default());
-        let mut brick = brick.reopened_as(|root| ledger.options(root));
+        let Some(mut brick) = Brick::new() else { return Ok(()) };
+        let mut model = Model::new();
         for op in &ops {
-            brick = step(brick, &mut model, &ledger, op);
+            brick = step(brick, &mut model, op);
         }
         compare(&brick, &model);
-        ledger.assert_adds_up(brick.root());
-        let brick = step(brick, &mut model, &ledger, &Op::Reopen);
-        ledger.assert_adds_up(brick.root());
+        let brick = step(brick, &mut model, &Op::Reopen);
         compare(&brick, &model);
     }
 }

@@ -52,7 +52,10 @@ pub(super) fn command_of(top: Top) -> Result<Invocation, String> {
         Top::Global { words } if words == ["help"] => return Ok(Invocation::Help(Topic::Global)),
         Top::Global { .. } => return Err(String::new()),
         Top::Peer(Peer::Help { .. }) => return Ok(Invocation::Help(Topic::Peer)),
-        Top::Snapshot(_) => return unserved("snapshot", "take them below the bricks (LVM, the file system's own)"),
+        Top::Snapshot(words) => match crate::snapshot::command_of(words)? {
+            Some(command) => Command::Snapshot(command),
+            None => return Ok(Invocation::Help(Topic::Snapshot)),
+        },
         Top::NfsGanesha(_) => {
             return unserved(
                 "nfs-ganesha",
@@ -150,7 +153,7 @@ fn locks(words: &[String]) -> Result<String, String> {
 }
 
 /// The error for a GlusterFS command that this version does not have, with what to do instead.
-fn unserved<T>(name: &str, instead: &str) -> Result<T, String> {
+pub(crate) fn unserved<T>(name: &str, instead: &str) -> Result<T, String> {
     let version = env!("CARGO_PKG_VERSION");
     Err(format!("{name}: GlusterFS has this command, Mortar {version} does not serve it. Instead: {instead}."))
 }

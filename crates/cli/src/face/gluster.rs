@@ -16,6 +16,7 @@ use super::plain_heal;
 use super::pool_status;
 use super::profile;
 use super::quota;
+use super::snapshot;
 use super::volume_words::{brick_count, peer_state, state_text, type_text};
 use crate::Command;
 use crate::client::CallError;
@@ -140,6 +141,9 @@ fn success(command: &Command, answer: &Answer) -> Output {
         (Command::VolumeTop { by, limit, .. }, Answer::Top(bricks)) => Output::out(profile::top(*by, bricks, *limit)),
         (Command::ChangeQuota(_), _) => Output::out("volume quota : success\n"),
         (Command::ListLimits(request), Answer::Limits(list)) => Output::out(quota::gluster_list(request, list)),
+        (Command::Snapshot(command), Answer::Snapshots(list)) => {
+            Output::out(snapshot::gluster(command, &list.snapshots))
+        }
         (_, Answer::Sizes(sizes)) => Output::out(quota::sizes(sizes)),
         (Command::PoolReplaceNode(_), _) => Output::out("pool replace-node: success\n"),
         (_, Answer::Versions(versions)) => Output::out(pool_status::pool_versions(versions)),
@@ -198,6 +202,7 @@ fn failure(command: &Command, why: &str) -> Output {
         Command::Growth(growth) => gluster_growth::failure(growth, why),
         Command::Heal { name, action } => gluster_heal::not_started(name, *action, why),
         Command::VolumeTop { .. } => format!("{why}\nvolume top unsuccessful"),
+        Command::Snapshot(command) => snapshot::gluster_failure(command, why) + "\nSnapshot command failed",
         Command::ChangeQuota(_) => format!("quota command failed : {why}"),
         Command::ListLimits(_) => return Output::fail(format!("quota command failed : {why}"), 2),
         // GlusterFS's heal info is a program of its own: it complains on stdout and exits 254.

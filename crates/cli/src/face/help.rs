@@ -12,6 +12,7 @@ pub enum Topic {
     All,
     Volume,
     Peer,
+    Snapshot,
     Global,
 }
 
@@ -21,6 +22,7 @@ pub fn render(topic: Topic) -> Output {
         Topic::Volume => ("volume", &["volume"]),
         // As GlusterFS lists them.
         Topic::Peer => ("peer", &["peer", "pool"]),
+        Topic::Snapshot => ("snapshot", &["snapshot"]),
         Topic::Global => ("global", &[]),
     };
     let mut command = Words::command();
@@ -48,7 +50,7 @@ fn line(command: &clap::Command) -> String {
 }
 
 fn overview() -> Output {
-    let lines = ["peer", "volume", "global"]
+    let lines = ["peer", "volume", "snapshot", "global"]
         .map(|topic| format!(" {:<25}- explain the {topic} commands\n", format!("{topic} help")));
     Output::out(lines.concat() + "\n")
 }

@@ -18,6 +18,7 @@ pub mod plan;
 pub mod pool_status;
 mod profile;
 mod quota;
+mod snapshot;
 pub mod table;
 mod units;
 pub mod volume_words;

@@ -14,6 +14,7 @@ use super::plain_growth::{self, notes};
 use super::plain_heal;
 use super::pool_status;
 use super::quota;
+use super::snapshot;
 use super::table::{row, table};
 use super::volume_words::{brick_count, peer_state, state_text, type_text};
 use crate::Command;
@@ -96,6 +97,7 @@ fn success(command: &Command, answer: &Answer) -> Output {
         }
         (Command::ChangeQuota(change), _) => Output::out(quota::plain_change(change)),
         (Command::ListLimits(request), Answer::Limits(list)) => Output::out(quota::plain_list(request, list)),
+        (Command::Snapshot(command), Answer::Snapshots(list)) => Output::out(snapshot::plain(command, &list.snapshots)),
         (Command::PoolRecover, _) => Output::out("This node is the whole pool now. Probe the others to add them.\n"),
         (Command::VolumeCreate(create), _) => {
             Output::out(format!("Volume {name} created. Start it: mortar volume start {name}\n", name = create.name))

@@ -9,7 +9,7 @@ use super::gluster::shown_value;
 use super::gluster_heal::{entry_name, exact_name, number, status, tally};
 use super::volume_words::peer_state;
 use super::xml_element::{Element, document, head, leaf, node, operation};
-use super::{Output, gluster, quota, xml_growth, xml_profile, xml_status, xml_volume};
+use super::{Output, gluster, quota, snapshot, xml_growth, xml_profile, xml_status, xml_volume};
 use crate::Command;
 use crate::client::CallError;
 use crate::command::HealView;
@@ -79,6 +79,7 @@ fn answered(command: &Command, answer: &Answer) -> Output {
         }
         (Command::ChangeQuota(_), _) => success(vec![node("volQuota", vec![])]),
         (Command::ListLimits(request), Answer::Limits(list)) => success(vec![quota::xml_list(request.unit, list)]),
+        (Command::Snapshot(command), Answer::Snapshots(list)) => success(vec![snapshot::xml(command, &list.snapshots)]),
         (Command::Growth(growth), answer) => match xml_growth::answered(growth, answer) {
             Some(children) => Output::out(document(children)),
             None => gluster::render(command, &Ok(answer.clone())),

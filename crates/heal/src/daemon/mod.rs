@@ -256,7 +256,11 @@ impl Handler for Control {
             Request::Progress { volume } => self.0.progress(&volume).await,
             Request::Crawls { volume } => self.0.crawls(&volume),
             Request::Observe => Reply::Observed(Box::new(Observed { heals: self.0.outcomes(), ..Observed::default() })),
-            Request::Files { .. } | Request::Quota { .. } | Request::ServedHosts | Request::Trace { .. } => {
+            Request::Files { .. }
+            | Request::Quota { .. }
+            | Request::Snapshot { .. }
+            | Request::ServedHosts
+            | Request::Trace { .. } => {
                 Reply::Error { message: "this is a heal daemon, which serves no files".to_owned() }
             }
             Request::RebalanceStatus | Request::RebalanceControl { .. } => {

@@ -92,6 +92,7 @@ impl Pool {
             created_ms: 0,
             task: None,
             limits: Vec::new(),
+            snapshots: Default::default(),
         };
         let state = PoolConfig {
             members: members.map(|member| (member.uuid, member)).collect(),

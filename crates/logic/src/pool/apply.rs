@@ -7,7 +7,7 @@ use super::command::{Applied, Command};
 use super::options::{self, Scope};
 use super::refusal::Refusal;
 use super::v1::{Member, NewVolume, PoolConfig, Volume, VolumeState, put};
-use super::{change, create, fence, quota, validate, version};
+use super::{change, create, fence, quota, snapshot, validate, version};
 use crate::values::is_on;
 
 /// Applies a command; a refused one changes nothing.
@@ -46,12 +46,15 @@ fn carry_out(state: &mut PoolConfig, command: Command) -> Result<Applied, Refusa
             let applied = change::add(state, &request).map(|volume| enter(state, volume));
             applied.inspect(|_| fence::follow_bricks(state, &request.volume))
         }
-        Command::StartRemoval(request) => change::start_removal(state, &request).map(|volume| enter(state, volume)),
+        Command::StartRemoval(request) => {
+            snapshot::check_sets_stay(state, change::start_removal(state, &request)?).map(|volume| enter(state, volume))
+        }
         Command::StopRemoval { volume, bricks } => {
             change::stop_removal(state, &volume, &bricks).map(|volume| enter(state, volume))
         }
         Command::RemoveBricks(request) => {
-            let applied = change::commit(state, &request).map(|volume| enter(state, volume));
+            let volume = snapshot::check_sets_stay(state, change::commit(state, &request)?);
+            let applied = volume.map(|volume| enter(state, volume));
             applied.inspect(|_| fence::follow_bricks(state, &request.volume))
         }
         Command::ReplaceBrick(request) => change::replace(state, &request).map(|volume| enter(state, volume)),
@@ -76,6 +79,8 @@ fn carry_out(state: &mut PoolConfig, command: Command) -> Result<Applied, Refusa
             let volume = volume_mut(state, &volume)?;
             quota::apply(volume, change).map(|()| changed_volume(volume))
         }
+        Command::ChangeSnapshots { change: snapshot::SnapshotChange::Prepare, .. } => Ok(Applied::default()),
+        Command::ChangeSnapshots { volume, change } => snapshot::apply(state, &volume, change).map(changed_volume),
     }
 }
 
@@ -233,6 +238,9 @@ fn delete_volume(state: &mut PoolConfig, name: &str) -> Result<Applied, Refusal>
     let volume = volume_mut(state, name)?;
     if volume.state == VolumeState::Started {
         return Err(Refusal::DeleteStarted(name.to_owned()));
+    }
+    if let count @ 1.. = volume.snapshots.kept.len() {
+        return Err(snapshot::SnapshotRefusal::KeepVolume { volume: name.to_owned(), count }.into());
     }
     let applied = changed_volume(volume);
     if let Some(volume) = state.volumes.remove(name) {

@@ -7,6 +7,7 @@ use super::access::AccessChange;
 use super::change::{AddBricks, Removal, ReplaceBrick, Reset, StartRemoval, StartTask, Steer, TaskReport};
 use super::quota::QuotaChange;
 use super::rotation::RotationChange;
+use super::snapshot::SnapshotChange;
 use super::v1::{Member, NewBrick, NewVolume, PoolConfig, VolumeState};
 
 /// An entry of the pool's log. Part of the stored format: variants and fields are only ever added.
@@ -114,6 +115,11 @@ pub enum Command {
     ChangeQuota {
         volume: String,
         change: QuotaChange,
+    },
+    /// Needs pool version 6.
+    ChangeSnapshots {
+        volume: String,
+        change: SnapshotChange,
     },
 }
 

@@ -50,6 +50,7 @@ pub(super) fn volume(state: &PoolConfig, new: &NewVolume) -> Result<Volume, Refu
         created_ms: new.created_ms,
         task: None,
         limits: Vec::new(),
+        snapshots: Default::default(),
     })
 }
 

@@ -12,7 +12,7 @@
 //! | `v1`, `command`, `refusal` | the stored types, the entries of the log, the reasons to refuse one |
 //! | `apply` | what each command does, with `create` (new volumes), `change` (bricks and jobs) and `fence` (the witness) |
 //! | `access` | members' keys, the doors of volumes, clients and their rights |
-//! | `quota` | the limits of a volume |
+//! | `quota`, `snapshot` | the limits of a volume; its snapshots |
 //! | `options`, `served`, `groups` | the options that exist, what Mortar does with each, named sets of them |
 //! | `validate`, `hint` | checks of option values, and suggestions for misspelt names |
 //! | `version` | which pool version a command needs |
@@ -36,6 +36,7 @@ mod refusal;
 pub mod rotation;
 pub mod served;
 pub mod sighting;
+pub mod snapshot;
 pub mod v1;
 mod validate;
 pub mod version;

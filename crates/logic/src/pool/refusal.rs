@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::access::AccessRefusal;
+use super::snapshot::SnapshotRefusal;
 
 /// A refused command. The variants carry what a caller may want to know; the `Display` is what a person reads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -91,6 +92,8 @@ pub enum Refusal {
     Access(#[from] AccessRefusal),
     #[error(transparent)]
     Quota(#[from] super::quota::QuotaRefusal),
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotRefusal),
     /// The log's first entry came twice.
     #[error("The pool is formed already")]
     AlreadyFormed,
@@ -111,7 +114,9 @@ impl Refusal {
             Self::Access(AccessRefusal::NoSuchClient(_) | AccessRefusal::NoInvitation) => RefusalKind::NotFound,
             Self::Access(AccessRefusal::BadName(_) | AccessRefusal::BadRights(_)) => RefusalKind::Invalid,
             Self::Quota(super::quota::QuotaRefusal::BadLimit(_)) => RefusalKind::Invalid,
-            Self::Access(_) | Self::Quota(_) => RefusalKind::Conflict,
+            Self::Snapshot(SnapshotRefusal::BadName(_) | SnapshotRefusal::LongDescription) => RefusalKind::Invalid,
+            Self::Snapshot(SnapshotRefusal::Missing(_)) => RefusalKind::NotFound,
+            Self::Access(_) | Self::Quota(_) | Self::Snapshot(_) => RefusalKind::Conflict,
             Self::NoSuchVolume(_) | Self::NotAMember(_) | Self::NoSuchBrick { .. } => RefusalKind::NotFound,
             Self::NoSuchOption { .. } | Self::NoSuchOptionToReset { .. } => RefusalKind::NotFound,
             Self::VolumeExists(_)

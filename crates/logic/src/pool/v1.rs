@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::access::Access;
 use super::quota::Limit;
+use super::snapshot::Snapshots;
 
 /// Everything the members agree on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -177,6 +178,9 @@ pub struct Volume {
     /// From version 5 on, in the order in which they were set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub limits: Vec<Limit>,
+    /// From version 6 on.
+    #[serde(default, skip_serializing_if = "Snapshots::is_unused")]
+    pub snapshots: Snapshots,
 }
 
 impl Volume {

@@ -44,6 +44,7 @@ mod service;
 mod sharding;
 mod shared;
 mod silent_mounts;
+mod snapshots;
 mod split_brain;
 mod stale_copies;
 mod stalls;

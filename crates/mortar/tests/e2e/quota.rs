@@ -294,7 +294,8 @@ fn directory_moves() -> Result<()> {
     for words in ["limit-usage /q 20MB", "limit-objects /few 31"] {
         quota(&lab, words)?;
     }
-    kolab.ok(&rename("box", "q/box"))?;
+    says(kolab, &format!("mkdir /mnt/v/q/box && ! ({})", rename("box", "q/box")), "Invalid cross-device link")?;
+    kolab.ok(&format!("rmdir /mnt/v/q/box && {}", rename("box", "q/box")))?;
     ensure!(agreed(&lab, "q")? == 20 * MIB);
     says(kolab, "cd /mnt/v/q/box && for name in {a..t}; do ! truncate -s 2M $name || exit 1; done", "quota exceeded")?;
     kolab.ok("cd /mnt/v && inode=$(stat -c %i q/box) && mv q/box few && [ $(stat -c %i few/box) = $inode ]")?;

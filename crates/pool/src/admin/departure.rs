@@ -4,14 +4,17 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use mortar_api::heal::EntryState;
+use mortar_api::snapshot::Holdings;
 use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::contents::{SetMember, Shortfall, shortfalls};
+use mortar_logic::pool::snapshot::Snapshot;
 use mortar_logic::pool::{Brick, NewBrick, TaskState, Volume, VolumeState, fence};
 
 use super::heal;
 use super::inspection::{self, Remainder};
 use crate::members::node::Node;
 use crate::mortard::Mortard;
+use crate::snapshots::holdings;
 use crate::supervisor::heals;
 
 /// A command does not wait longer for heals: the brick's disk may be failing.
@@ -101,7 +104,33 @@ impl Departure<'_> {
     /// Checks that each replica set keeps a brick with all that its leaving bricks have. Returns notes for the admin.
     pub(super) async fn check_copies(&self, node: &Node) -> Result<Vec<String>, Error> {
         let checks: Vec<_> = self.sets().into_iter().map(|(_, set)| self.check_set(node, set)).collect();
-        join_all(checks).await.into_iter().filter_map(Result::transpose).collect()
+        let of_snapshots = self.check_snapshots(node).await;
+        join_all(checks).await.into_iter().chain([of_snapshots]).filter_map(Result::transpose).collect()
+    }
+
+    /// Checks that each snapshot which a leaving brick may hold stays on another one.
+    async fn check_snapshots(&self, node: &Node) -> Result<Option<String>, Error> {
+        let volume = self.volume;
+        let held = if volume.snapshots.kept.is_empty() { Vec::new() } else { holdings(node, volume).await };
+        let is_lost = |snapshot: &&Snapshot| {
+            let holds =
+                |held: &Result<Holdings, String>| held.as_ref().ok().map(|it| it.held.contains(&snapshot.number));
+            volume.sets().zip(held.chunks(volume.layout.set_len())).take(snapshot.sets).any(|(set, held)| {
+                let of = |leaves| set.iter().zip(held).filter(move |(it, _)| !it.arbiter && self.leaves(it) == leaves);
+                of(true).any(|(_, held)| holds(held) != Some(false))
+                    && of(false).all(|(_, held)| holds(held) != Some(true))
+            })
+        };
+        let lost: Vec<&str> = volume.snapshots.kept.iter().filter(is_lost).map(|it| it.name.as_str()).collect();
+        let what = format!("No brick that stays and answers holds these snapshots: {}.", lost.join(", "));
+        match (lost.is_empty(), self.accept_loss) {
+            (true, _) => Ok(None),
+            (false, true) => Ok(Some(format!("{what} They may be lost; see 'snapshot status'."))),
+            (false, false) => {
+                let advice = "Copy what you need from them and delete them, or add 'accept-loss' to the command.";
+                Err(Error::new(ErrorKind::Conflict, format!("{what} {advice}")))
+            }
+        }
     }
 
     /// The id of each whole brick that stays beside bricks which are still being filled, with the ids of those.

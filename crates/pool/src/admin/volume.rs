@@ -328,7 +328,7 @@ fn described(volume: &Volume) -> api::Volume {
             })
             .collect(),
         options: volume.options.iter().rev().cloned().collect(),
-        snapshot_count: 0,
+        snapshot_count: u32::try_from(volume.snapshots.kept.len()).unwrap_or(u32::MAX),
         unserved: served::unserved(volume),
     }
 }

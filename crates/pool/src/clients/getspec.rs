@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use mortar_logic::pool::snapshot::Snapshot;
 use mortar_logic::pool::{PoolConfig, Volume};
 use mortar_types::Errno;
 
@@ -27,6 +28,10 @@ pub(crate) fn volfile(state: &PoolConfig, key: &str, trust: Trust, data_dir: &Pa
     let path = key.strip_prefix('/').unwrap_or(key);
     if let Some((service, name)) = path.split_once('/') {
         return match service {
+            "snaps" => {
+                let (volume, snapshot) = active_snapshot(state, name).ok_or(Errno::ENOENT)?;
+                Ok(volgen::snapshot(volume, snapshot, trust))
+            }
             "shd" => for_trusted(volgen::self_heal_daemon(named(name)?)),
             "rebalance" => for_trusted(volgen::rebalance(named(name)?)),
             _ => Err(Errno::ENOENT),
@@ -47,10 +52,19 @@ pub(crate) fn mounted<'a>(state: &'a PoolConfig, key: &str) -> Option<&'a Volume
     state.volumes.get(name).or_else(|| state.volumes.get(name.strip_suffix(".tcp")?))
 }
 
-/// The volume that a client's key is about: a mount's, a healer's, a rebalance's or a request to the witness.
+/// The volume that a client's key is about: a mount's, a snapshot's, a healer's, a rebalance's or a request to the witness.
 pub(crate) fn concerned<'a>(state: &'a PoolConfig, key: &str) -> Option<&'a Volume> {
-    let mut names = key.strip_prefix('/').unwrap_or(key).split('/');
-    names.nth(1).map_or_else(|| mounted(state, key), |name| state.volumes.get(name))
+    let path = key.strip_prefix('/').unwrap_or(key);
+    match path.strip_prefix("snaps/") {
+        Some(names) => active_snapshot(state, names).map(|(volume, _)| volume),
+        None => path.split('/').nth(1).map_or_else(|| mounted(state, key), |name| state.volumes.get(name)),
+    }
+}
+
+/// `names`: `SNAPSHOT/VOLUME`.
+fn active_snapshot<'a>(state: &'a PoolConfig, names: &str) -> Option<(&'a Volume, &'a Snapshot)> {
+    let (name, of) = names.split_once('/')?;
+    state.snapshot(name).ok().filter(|(volume, snapshot)| volume.name == of && snapshot.is_active)
 }
 
 fn brick_of<'a>(state: &'a PoolConfig, id: &str) -> Option<(&'a Volume, usize)> {

@@ -10,6 +10,7 @@ use bytes::BytesMut;
 use mortar_api::access::Rights;
 use mortar_logic::guard;
 use mortar_logic::pool::{PoolConfig, Volume, fence};
+use mortar_logic::snapshot::split_view_name;
 use mortar_rpc::Procedure;
 use mortar_rpc::server::{Connection, IncomingCall, Options, Peer, Program, Response, Service, Session};
 use mortar_rpc::tls::{Acceptor, LogPosition};
@@ -256,7 +257,7 @@ impl VolfileServer {
         if let Some(volume) = path.strip_prefix(volgen::THIN_ARBITER_PREFIX) {
             return self.arbiter.port_for(volume);
         }
-        let local = self.node.peers.local();
+        let (local, (path, _snapshot)) = (self.node.peers.local(), split_view_name(path));
         let expected = {
             let view = self.view.borrow();
             view.state.volumes.values().flat_map(|volume| &volume.bricks).any(|b| b.node == local && b.path == path)

@@ -197,6 +197,7 @@ mod tests {
             created_ms: 0,
             task: None,
             limits: Vec::new(),
+            snapshots: Default::default(),
         };
         (0..count).map(volume).map(|volume| (volume.name.clone(), volume)).collect()
     }

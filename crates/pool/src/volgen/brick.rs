@@ -4,6 +4,7 @@ use std::path::Path;
 
 use mortar_logic::pool::{Volume, VolumeLayout, brick_number};
 use mortar_logic::quota::QuotaTerms;
+use mortar_logic::snapshot::SnapshotTerms;
 use mortar_types::keys;
 
 use super::client::io_stats_options;
@@ -35,6 +36,10 @@ pub fn brick(volume: &Volume, index: usize, around: Surroundings<'_>) -> Option<
     }
     posix.set("fips-mode-rchecksum", "on");
     posix.set("shared-brick-count", around.shared_brick_count.to_string());
+    if !volume.snapshots.is_unused() {
+        // Only Mortar's bricks know this option.
+        posix.set(SnapshotTerms::OPTION, volume.snapshots.terms().to_string());
+    }
     if brick.arbiter {
         graph.layer(volume, "features/arbiter");
     }

@@ -1,6 +1,8 @@
 //! Graphs of the client side: mounts, the self-heal daemon, rebalance.
 
+use mortar_logic::pool::snapshot::Snapshot;
 use mortar_logic::pool::{Brick, Member, Volume, VolumeLayout, fence, options};
+use mortar_logic::snapshot::view_name;
 use mortar_types::keys;
 
 use super::graph::{Graph, Translator, Values, is_true};
@@ -57,6 +59,26 @@ pub(crate) fn client_with_thin_arbiters(volume: &Volume, trust: Trust, members: 
     // set reports nothing once its thin arbiter is gone, so the program would hang. A second replicate translator
     // would crash on the thin arbiter's recall.
     graph.add_aside(format!("{}-connections", volume.name), "cluster/distribute", "protocol/client");
+    graph.text()
+}
+
+/// The volfile of a mount of a snapshot: the volume's graph over the views of its bricks. Any one holder of a set will
+/// do, and a brick that is none refuses the connection.
+pub fn snapshot(volume: &Volume, snapshot: &Snapshot, trust: Trust) -> String {
+    let of_sets = volume.bricks.iter().take(snapshot.sets * volume.layout.set_len()).filter(|brick| !brick.arbiter);
+    let view = |brick: &Brick| Brick { path: view_name(&brick.path, snapshot.number), ..brick.clone() };
+    let bricks: Vec<Brick> = of_sets.map(view).collect();
+    let layout = match volume.layout {
+        VolumeLayout::Replicate { .. } => {
+            VolumeLayout::Replicate { replica: (bricks.len() / snapshot.sets) as u32, arbiter: 0 }
+        }
+        other => other,
+    };
+    let mut graph = client_graph(&Volume { bricks, layout, task: None, ..volume.clone() }, trust);
+    graph.set_all("cluster/replicate", "quorum-type", "none");
+    // Link files and layouts are not repaired in a snapshot.
+    graph.set_all("cluster/distribute", "lookup-optimize", "off");
+    graph.stack(format!("{}-read-only", volume.name), "features/read-only").set("read-only", "on");
     graph.text()
 }
 

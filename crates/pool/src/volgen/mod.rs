@@ -15,7 +15,7 @@ mod places;
 pub use brick::{Surroundings, brick};
 pub use check::runs_here;
 pub(crate) use client::{THIN_ARBITER_PREFIX, client_with_thin_arbiters};
-pub use client::{Trust, client, client_without_witness, rebalance, self_heal_daemon};
+pub use client::{Trust, client, client_without_witness, rebalance, self_heal_daemon, snapshot};
 
 /// The id of a brick's volfile, which also names its files: `VOL.HOST.PATH-WITH-DASHES`.
 pub fn brick_volfile_id(volume: &str, host: &str, path: &str) -> String {

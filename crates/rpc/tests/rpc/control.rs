@@ -26,6 +26,7 @@ impl Handler for Brick {
             | Request::Observe
             | Request::Files { .. }
             | Request::Quota { .. }
+            | Request::Snapshot { .. }
             | Request::ServedHosts
             | Request::Trace { .. } => std::future::pending().await,
         }

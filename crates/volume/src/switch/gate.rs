@@ -1,6 +1,6 @@
 //! A gate that operations pass. Closing it blocks new operations while the running ones finish.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -8,7 +8,8 @@ use tokio::sync::Notify;
 #[derive(Default)]
 pub(super) struct Gate {
     inside: AtomicUsize,
-    closed: AtomicBool,
+    /// How many keep it closed: a change of the graph, and each brick that cuts a snapshot.
+    closers: AtomicUsize,
     opened: Notify,
     /// Notified when the last operation leaves a closed gate.
     empty: Notify,
@@ -17,7 +18,7 @@ pub(super) struct Gate {
 /// One operation inside.
 pub(super) struct Pass<'a>(&'a Gate);
 
-/// The gate is closed until this is dropped.
+/// The gate is closed until this and all others are dropped.
 pub(super) struct Closed<'a>(&'a Gate);
 
 impl Gate {
@@ -26,27 +27,26 @@ impl Gate {
             // Count first and check second, so that a task that closes the gate after the check sees the count.
             self.inside.fetch_add(1, Ordering::SeqCst);
             let pass = Pass(self);
-            if !self.closed.load(Ordering::SeqCst) {
+            if !self.is_closed() {
                 return pass;
             }
             drop(pass);
             let opened = self.opened.notified();
             tokio::pin!(opened);
             opened.as_mut().enable();
-            if self.closed.load(Ordering::SeqCst) {
+            if self.is_closed() {
                 opened.await;
             }
         }
     }
 
     pub(super) fn close(&self) -> Closed<'_> {
-        debug_assert!(!self.is_closed(), "one change of the graph runs at a time");
-        self.closed.store(true, Ordering::SeqCst);
+        self.closers.fetch_add(1, Ordering::SeqCst);
         Closed(self)
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.closed.load(Ordering::SeqCst)
+        self.closers.load(Ordering::SeqCst) > 0
     }
 
     /// Whether an operation is inside, or is just trying to enter.
@@ -77,7 +77,7 @@ impl Drop for Pass<'_> {
     fn drop(&mut self) {
         let inside = self.0.inside.fetch_sub(1, Ordering::SeqCst);
         debug_assert!(inside > 0, "every pass is counted");
-        if inside == 1 && self.0.closed.load(Ordering::SeqCst) {
+        if inside == 1 && self.0.is_closed() {
             self.0.empty.notify_waiters();
         }
     }
@@ -85,7 +85,7 @@ impl Drop for Pass<'_> {
 
 impl Drop for Closed<'_> {
     fn drop(&mut self) {
-        self.0.closed.store(false, Ordering::SeqCst);
+        self.0.closers.fetch_sub(1, Ordering::SeqCst);
         self.0.opened.notify_waiters();
     }
 }

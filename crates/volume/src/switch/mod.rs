@@ -14,6 +14,7 @@ mod gate;
 mod listing;
 mod locks;
 mod moved;
+mod pause;
 mod renewal;
 mod takeover;
 
@@ -29,7 +30,7 @@ use mortar_types::{
     Abilities, Context, Effect, Errno, Exclusivity, Fd, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, keys,
 };
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use crate::graph::{BrickSet, Graph};
 use files::{Binding, File, Files};
@@ -56,6 +57,8 @@ struct SwitchCore {
     name: String,
     graph: ArcSwap<Graph>,
     gate: Gate,
+    /// The number of the last cut of a snapshot that has ended.
+    resumed: watch::Sender<u64>,
     absences: absence::Absences,
     files: Files,
     /// The POSIX locks that applications hold, by the fds of this layer.
@@ -77,6 +80,7 @@ impl Switch {
             name: graph.top.name().to_owned(),
             graph: ArcSwap::from_pointee(graph),
             gate: Gate::default(),
+            resumed: watch::Sender::new(0),
             absences: absence::Absences::default(),
             files: Files::default(),
             locks: Mutex::default(),
@@ -274,6 +278,9 @@ impl SwitchCore {
     }
 
     fn tell(self: &Arc<Self>, upcall: Upcall) {
+        if self.heed_cut(&upcall) {
+            return;
+        }
         if matches!(upcall, Upcall::Down) {
             self.absences.note();
         }

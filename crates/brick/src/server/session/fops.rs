@@ -8,7 +8,7 @@ use mortar_logic::replicate::roster::UnknownCopies;
 use mortar_observe::metrics::Operations;
 use mortar_rpc::server::{IncomingCall, Response, Room};
 use mortar_types::fop::{AckReply, DictReply, Fgetxattr, Fsetxattr, Getxattr, Ipc};
-use mortar_types::{Belief, Context, Dict, Errno, Fd, FopKind, Gfid, Outcome, Reply, Request, Value, keys};
+use mortar_types::{Belief, Context, Dict, Effect, Errno, Fd, FopKind, Gfid, Outcome, Reply, Request, Value, keys};
 use mortar_wire::fop;
 use mortar_wire::xdr::Writer;
 
@@ -109,8 +109,15 @@ impl ClientSession {
         root: Option<&Context>,
         mut request: Request,
     ) -> Outcome<Reply> {
+        if let Some(view) = &bound.view {
+            check_gfids(&mut request)?;
+            return view.call(ctx, request).await;
+        }
         if let Some(reply) = self.answer_here(&request) {
             return Ok(reply);
+        }
+        if request.effect().is_change() && request.effect() != Effect::Marks {
+            self.changes.fetch_add(1, Ordering::SeqCst);
         }
         let protection = if ctx.is_internal() { Protection::None } else { self.brick.options().protection };
         if protection.refuses(&request) {

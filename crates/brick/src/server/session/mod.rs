@@ -17,7 +17,7 @@ use mortar_logic::replicate::roster::Roster;
 use mortar_rpc::Procedure;
 use mortar_rpc::server::{Connection, IncomingCall, Peer, Program, Response, Session};
 use mortar_types::fop::{Release, Releasedir};
-use mortar_types::{ClientId, Context, Errno, FopKind, Gfid, Pid, Request, Upcall, UpcallSink, Value, keys};
+use mortar_types::{ClientId, Context, Dict, Errno, FopKind, Gfid, Pid, Request, Upcall, UpcallSink, Value, keys};
 use mortar_wire::dict_v3;
 use mortar_wire::handshake::{
     CommonReply, GetspecReply, GetspecRequest, SetLkVerReply, SetLkVerRequest, SetvolumeRequest,
@@ -72,6 +72,8 @@ pub(super) struct ClientSession {
     application_asked: AtomicU64,
     bytes_sent: AtomicU64,
     calls: AtomicU64,
+    /// Counts requests that change more than marks.
+    changes: AtomicU64,
     began: Instant,
 }
 
@@ -89,6 +91,7 @@ impl ClientSession {
             application_asked: AtomicU64::new(0),
             bytes_sent: AtomicU64::new(0),
             calls: AtomicU64::new(0),
+            changes: AtomicU64::new(0),
             began: Instant::now(),
         }
     }
@@ -109,9 +112,10 @@ impl ClientSession {
         })
     }
 
-    /// Describes the client for the pool's status. `None` before SETVOLUME, for background processes and for leads.
+    /// Describes the client for the pool's status. `None` before SETVOLUME, for background processes, leads and views.
     pub(super) fn client(&self) -> Option<Client> {
-        let bound = self.bound().filter(|bound| !is_background(bound) && bound.process_name != LEAD)?;
+        let bound =
+            self.bound().filter(|bound| !is_background(bound) && bound.process_name != LEAD && bound.view.is_none())?;
         let address = match self.connection.peer() {
             Peer::Tcp { remote, .. } => remote.ip().to_canonical().to_string(),
             Peer::Unix { .. } => "localhost".to_owned(),
@@ -137,6 +141,20 @@ impl ClientSession {
 
     pub(super) fn open_files(&self) -> usize {
         self.fds.lock().len()
+    }
+
+    pub(super) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn is_lead(&self) -> bool {
+        self.bound().is_some_and(|bound| bound.trusted && bound.process_name == LEAD)
+    }
+
+    /// The id of the client's process, if it is a mount that pauses for snapshots.
+    pub(super) fn pausing_process(&self) -> Option<String> {
+        let bound = self.bound().filter(|bound| bound.pauses && bound.view.is_none() && bound.process_name != LEAD)?;
+        connection_name::context(&bound.process_uuid).map(str::to_owned)
     }
 
     /// Whether an application waits for the answers.
@@ -249,27 +267,10 @@ impl ClientSession {
                 self.connection.end_when_silent_for(SILENT_AT_MOST);
             }
             tracing::info!(peer = %self.connection.peer(), client = bound.process_uuid, "client connected");
-            self.brick.end_connections_before(&bound, params.contains(keys::TAKES_LOCKS_OVER).then(|| self.id()));
-            let sink: Arc<dyn UpcallSink> =
-                Arc::new(ClientSink { connection: Arc::clone(&self.connection), root: bound.root });
-            self.brick.stack.locks.connect(self.id(), bound.op_version, Arc::clone(&sink));
-            self.brick.stack.locks.set_name(self.id(), format!("{} ({})", bound.process_uuid, self.connection.peer()));
-            self.brick.stack.locks.identify(self.id(), MountId::of(connection_name::client(&bound.process_uuid)));
-            let answers_greetings = params.contains(keys::ANSWERS_GREETINGS);
-            let newcomer = Newcomer {
-                believes: params.get_u64(keys::PROMISES).map(Duration::from_millis),
-                process: connection_name::context(&bound.process_uuid).map(Arc::from),
-                drops_missing: params.contains(keys::DROPS_MISSING),
-                is_background: is_background(&bound),
-                is_mover: answers_greetings && bound.trusted && bound.process_name == MOVER,
-                answers_greetings,
-                mount: params
-                    .contains(keys::EVICTIONS)
-                    .then(|| connection_name::client(&bound.process_uuid).to_owned()),
-            };
-            let since = self.brick.stack.upcall.connect(self.id(), sink, &newcomer);
-            reply.dict = reply.dict.into_dict().with(keys::EVICTIONS, Value::Uint(since)).into();
-            *self.roster.write() = outdated::told_roster(&params);
+            if bound.view.is_none() {
+                let since = self.join_layers(&bound, &params);
+                reply.dict = reply.dict.into_dict().with(keys::EVICTIONS, Value::Uint(since)).into();
+            }
             *self.bound.write() = Some(Arc::new(bound));
             // A change of the options during the handshake has not found this client among the admitted.
             let newest = self.brick.options();
@@ -278,6 +279,28 @@ impl ClientSession {
             }
         }
         answer(&reply)
+    }
+
+    /// Introduces the client to the layers. Returns the value of [`keys::EVICTIONS`].
+    fn join_layers(&self, bound: &AdmittedClient, params: &Dict) -> u64 {
+        self.brick.end_connections_before(bound, params.contains(keys::TAKES_LOCKS_OVER).then(|| self.id()));
+        let sink: Arc<dyn UpcallSink> =
+            Arc::new(ClientSink { connection: Arc::clone(&self.connection), root: bound.root });
+        self.brick.stack.locks.connect(self.id(), bound.op_version, Arc::clone(&sink));
+        self.brick.stack.locks.set_name(self.id(), format!("{} ({})", bound.process_uuid, self.connection.peer()));
+        self.brick.stack.locks.identify(self.id(), MountId::of(connection_name::client(&bound.process_uuid)));
+        let answers_greetings = params.contains(keys::ANSWERS_GREETINGS);
+        let newcomer = Newcomer {
+            believes: params.get_u64(keys::PROMISES).map(Duration::from_millis),
+            process: connection_name::context(&bound.process_uuid).map(Arc::from),
+            drops_missing: params.contains(keys::DROPS_MISSING),
+            is_background: is_background(bound),
+            is_mover: answers_greetings && bound.trusted && bound.process_name == MOVER,
+            answers_greetings,
+            mount: params.contains(keys::EVICTIONS).then(|| connection_name::client(&bound.process_uuid).to_owned()),
+        };
+        *self.roster.write() = outdated::told_roster(params);
+        self.brick.stack.upcall.connect(self.id(), sink, &newcomer)
     }
 }
 
@@ -328,6 +351,9 @@ impl Session for ClientSession {
     }
 
     fn disconnected(&self) {
+        if self.changes() > 0 {
+            *self.brick.cuts.writer_left.lock() = Some(Instant::now());
+        }
         self.brick.sessions.lock().remove(&self.id());
         if self.heir.get().is_none() && !self.connection.was_left() {
             self.brick.stack.upcall.lose(self.id());

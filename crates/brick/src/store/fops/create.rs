@@ -298,6 +298,7 @@ impl NewFiles<'_> {
     fn dress_dir(&self, creation: &Creation<'_>, mode: u32) -> Result<Iatt> {
         let (parent, name) = (&creation.parent, &creation.name);
         let fd = Arc::new(at::open_dir(parent.fd.as_fd(), name.as_bytes())?);
+        self.changes.displaced_directory(creation.gfid())?;
         let handle = self.tree.stage_handle(&creation.inode, parent.gfid(), name)?;
         if let Err(error) = self.creations.dress(creation, Loc::Fd(fd.as_fd()), mode, true) {
             handle.discard();
@@ -369,7 +370,7 @@ impl NewFiles<'_> {
         let preparent = self.tree.attributes().iatt_from(&parent.inode, parent.loc(), &parent_stat);
 
         let _entries = parent.inode.lock_entries();
-        let _watched =
+        let _change =
             self.changes.new_name(Caller { ctx, xdata: request.xdata.as_ref() }, (&parent, &name), &node.inode)?;
         if request.xdata.as_ref().is_some_and(|xdata| xdata.contains(FORCE_REPLACE)) {
             self.remove_linkto(&parent, &name)?;

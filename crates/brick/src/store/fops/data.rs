@@ -29,7 +29,7 @@ const AVOID_OVERWRITE: &str = "glusterfs.avoid.overwrite";
 const PROTECT_WRITES: &str = "trusted.glusterfs.protect.writes";
 
 /// The most one READ answers: what a record carries beside the attributes.
-const READ_BYTES_MAX: usize = RECORD_BYTES_MAX - 4096;
+pub(crate) const READ_BYTES_MAX: usize = RECORD_BYTES_MAX - 4096;
 
 /// Mounts and heal read less than this at a time. Larger reads are first cut to the file's size.
 const USUAL_READ_BYTES_MAX: usize = 4 << 20;

@@ -29,10 +29,10 @@ use crate::tree::{identities, permission};
 
 /// Bytes that an entry takes in a reply beside its name (`gfx_dirlist`, `gfx_dirplist`: with 148 bytes of attributes).
 const ENTRY_BYTES: usize = 32;
-const ENTRY_PLUS_BYTES: usize = 200;
+pub(crate) const ENTRY_PLUS_BYTES: usize = 200;
 
 /// The most that one reply lists whatever the client asks for; FUSE asks 128 KiB.
-const REPLY_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const REPLY_BYTES_MAX: usize = 1024 * 1024;
 
 const FILTER_DIRECTORIES: &str = "readdir-filter-directories";
 

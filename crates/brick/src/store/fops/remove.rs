@@ -66,7 +66,7 @@ impl Removals<'_> {
         let pre = self.tree.attributes().iatt_from(&parent.inode, parent.loc(), &parent_stat);
         let stays = request.xdata.as_ref().is_some_and(|xdata| xdata.contains(KEEP_LAST_NAME));
         let last = if stays { LastName::Stays } else { LastName::Goes };
-        let _watched = self.changes.name(ctx, (&parent, &name), None)?;
+        let _change = self.changes.name(ctx, (&parent, &name), None)?;
         let gfid = self.remove_file_entry(&parent, &name, &victim, last)?;
         if let Some(gfid) = gfid.filter(|_| victim.st_nlink > 2) {
             let handle = HandlePath::new(gfid);
@@ -164,7 +164,8 @@ impl Removals<'_> {
         let gfid = gfid_of(parent.at(&name))?;
         let inode = gfid.map(|gfid| self.tree.inodes.get(gfid));
         let victim = at::open_dir(parent.fd.as_fd(), name.as_bytes())?;
-        let _watched = self.changes.name(ctx, (&parent, &name), None)?;
+        let _change = self.changes.name(ctx, (&parent, &name), None)?;
+        self.changes.directory(victim.as_fd(), request.flags & FLAG_TREE != 0)?;
         let removing = self.intents.removing()?;
         if request.flags & FLAG_TREE == 0 {
             at::rmdir(parent.fd.as_fd(), name.as_bytes()).map_err(|error| match error {

@@ -65,7 +65,11 @@ impl Renames<'_> {
         let preoldparent = self.tree.attributes().iatt_from(&old.parent.inode, old.parent.loc(), &old_stat);
         let prenewparent = self.tree.attributes().iatt_from(&new.parent.inode, new.parent.loc(), &new_stat);
 
-        let _watched = self.changes.moved_name(ctx, (&old.parent, &old.name), (&new.parent, &new.name))?;
+        let _change = self.changes.moved_name(ctx, (&old.parent, &old.name), (&new.parent, &new.name))?;
+        let other = replaced.as_ref().filter(|replaced| is_dir(&stat) && replaced.stat.st_ino != stat.st_ino);
+        other
+            .and_then(|replaced| replaced.dir.as_ref())
+            .map_or(Ok(()), |dir| self.changes.directory(dir.as_fd(), false))?;
         let moving = is_dir(&stat).then(|| (self.intents.moving_directory(), inode.serialise()));
         // Lock a replaced file. Between the rename and the removal of its handle it looks like an orphan left by a
         // crash, and its names in other directories may change meanwhile.

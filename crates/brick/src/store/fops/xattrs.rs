@@ -284,7 +284,7 @@ fn permit_xattr(ctx: &Context, loc: Loc<'_>, name: &str) -> Result<()> {
     Err(Errno::EPERM)
 }
 
-fn kept_name(name: &str) -> &str {
+pub(crate) fn kept_name(name: &str) -> &str {
     if name == SELINUX { SELINUX_KEPT } else { name }
 }
 

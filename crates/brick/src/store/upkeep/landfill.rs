@@ -130,6 +130,7 @@ impl Landfill {
                     let _serial = inode.serialise();
                     // Read again under the lock: a client may have linked or removed another name of the file.
                     let stat = loc.stat()?;
+                    self.tree.saver().inode(&inode)?;
                     let removing = self.intents.removing()?;
                     at::unlink(dir.as_fd(), &name)?;
                     // The freed name need not be noted: no client makes files in the landfill.

@@ -71,6 +71,7 @@ impl Replayer<'_> {
         let found = records.len();
         let mut restored = 0;
         for (gfid, Promise { file, writes }) in promises(records) {
+            self.tree.saver().inode(&self.tree.inodes.get(gfid))?;
             let was_missing = file.map_or(Ok(false), |(number, synced)| self.restore(number, &synced))?;
             restored += usize::from(self.write_again(gfid, &writes)? || was_missing);
         }
@@ -171,7 +172,7 @@ impl Replayer<'_> {
     fn restore_name(&self, opened: &OwnedFd, synced: &Synced) -> Result<()> {
         let parent = self.tree.parent(synced.parent)?;
         let _entries = parent.inode.lock_entries();
-        let _watched = self.changes.name(&Context::internal(Pid::SELF_HEAL_DAEMON), (&parent, &synced.name), None)?;
+        let _change = self.changes.name(&Context::internal(Pid::SELF_HEAL_DAEMON), (&parent, &synced.name), None)?;
         match at::link_fd(opened.as_fd(), parent.fd.as_fd(), synced.name.as_bytes()) {
             Err(Errno::EEXIST) => {
                 // This cannot happen on a file system that writes changes in their order, and only those have a log.

@@ -1,0 +1,122 @@
+//! What the store does for a snapshot: it holds changes back, begins an epoch, and serves views.
+
+use std::collections::BTreeSet;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+
+use mortar_api::snapshot::Holdings;
+use mortar_sys::{Result, dirents, xattr};
+use mortar_types::keys::{XATTR_AFR_DIRTY, XATTR_AFR_PREFIX};
+use mortar_types::{Errno, Fops, Gfid, key};
+
+use super::brick::StoreParts;
+use super::view::View;
+use super::{AtRest, Store};
+use crate::tree::fds::VirtualDir;
+use crate::tree::handle_path::parse_gfid;
+use crate::tree::past::merge_deleted;
+
+impl Store {
+    /// A snapshot as a layer; `None` unless the brick holds it and it is active.
+    pub fn view(&self, number: u64) -> Option<Arc<dyn Fops>> {
+        let view = View { brick: Arc::clone(&self.brick), number, listings: Arc::default() };
+        self.holdings().active.contains(&number).then(|| Arc::new(view) as _)
+    }
+
+    pub fn holdings(&self) -> Holdings {
+        let (held, settings) = (self.brick.tree.past.held(), self.brick.tree.settings.get());
+        let active = held.iter().copied().filter(|number| settings.snapshots.is_active(*number)).collect();
+        Holdings { held: held.into_iter().collect(), active, pid: std::process::id() }
+    }
+
+    /// Waits for the changes under way, and holds new ones back until the result is dropped.
+    pub async fn hold_changes(&self) -> AtRest {
+        AtRest { _held: Arc::clone(&self.brick.tree.barrier).write_owned().await }
+    }
+
+    /// Begins a snapshot's epoch, and lets changes go on. The future ends when the snapshot is on the disk.
+    ///
+    /// # Errors
+    /// What the file system says. The brick then does not hold the snapshot.
+    pub fn take_snapshot(&self, number: u64, held: AtRest) -> impl Future<Output = Result<()>> + use<> {
+        let (tree, begun) = (Arc::clone(&self.brick.tree), self.brick.tree.past.begin(number));
+        drop(held);
+        async move {
+            begun?;
+            let holding = move || {
+                tree.past.hold(number).inspect_err(|_| {
+                    tree.past.delete(number);
+                    merge_deleted(&tree);
+                })
+            };
+            tokio::task::spawn_blocking(holding).await.unwrap_or(Err(Errno::EIO))
+        }
+    }
+
+    /// Deletes a snapshot that the pool has not recorded.
+    pub(crate) fn abandon_snapshot(&self, number: u64) {
+        if !self.brick.tree.settings.get().snapshots.kept.contains_key(&number) {
+            self.brick.tree.past.delete(number);
+            merge_deleted(&self.brick.tree);
+        }
+    }
+
+    /// Reads the marks of all inodes in the index, for [`Self::accused`].
+    pub(crate) async fn find_accused(&self) -> Result<()> {
+        let brick = Arc::clone(&self.brick);
+        let finding = move || {
+            brick.index.accusing.lock().clear();
+            for gfid in brick.indexed(VirtualDir::Pending)? {
+                brick.index.accusing.lock().extend(brick.marks(gfid)?.into_iter().map(|(key, _)| key));
+            }
+            Ok(())
+        };
+        tokio::task::spawn_blocking(finding).await.unwrap_or(Err(Errno::EIO))
+    }
+
+    /// The ids of the bricks that were accused at [`Self::find_accused`], or have been since.
+    pub(crate) fn accused(&self) -> BTreeSet<String> {
+        let keys = self.brick.index.accusing.lock();
+        let keys = keys.iter().filter(|key| *key != XATTR_AFR_DIRTY);
+        keys.filter_map(|key| key.strip_prefix(XATTR_AFR_PREFIX)).map(str::to_owned).collect()
+    }
+
+    /// Whether an inode has a dirty mark of a client that no longer holds a lock on it.
+    pub(crate) fn has_orphaned_mark(&self, is_locked: impl Fn(Gfid) -> bool) -> Result<bool> {
+        for gfid in self.brick.indexed(VirtualDir::Dirty)? {
+            let marks = self.brick.marks(gfid)?;
+            let dirty = marks.iter().filter(|(key, _)| key == XATTR_AFR_DIRTY);
+            let mut counts = dirty.flat_map(|(_, value)| value.as_chunks().0).map(|count| u32::from_be_bytes(*count));
+            if counts.any(|count| count > u32::from(is_locked(gfid))) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    pub(crate) fn is_being_filled(&self) -> bool {
+        self.brick.aside.is_filling()
+    }
+}
+
+impl StoreParts {
+    fn indexed(&self, folder: VirtualDir) -> Result<Vec<Gfid>> {
+        Ok(dirents::names(self.index.open(folder)?.as_fd())?.iter().filter_map(|name| parse_gfid(name)).collect())
+    }
+
+    /// The inode's changelogs that are not zero.
+    fn marks(&self, gfid: Gfid) -> Result<Vec<(String, Vec<u8>)>> {
+        let read = || {
+            let (node, mut marks) = (self.tree.find(gfid)?, Vec::new());
+            for name in xattr::list(node.loc())?.iter().filter(|name| name.starts_with(XATTR_AFR_PREFIX.as_bytes())) {
+                let value = xattr::get(node.loc(), name)?.filter(|value| value.iter().any(|byte| *byte != 0));
+                marks.extend(value.map(|value| (key::of_bytes(name).into_owned(), value)));
+            }
+            Ok(marks)
+        };
+        match read() {
+            Err(Errno::ENOENT | Errno::ESTALE) => Ok(Vec::new()),
+            marks => marks,
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Inodes, names and contents as they were at a snapshot.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::Arc;
+
+use mortar_sys::at::OpenFlags;
+use mortar_sys::{Loc, Result, at, dirents, file};
+use mortar_types::{EntryName, Errno, Gfid};
+use rangemap::RangeSet;
+
+use super::epoch::{Epoch, Former, RecordKind};
+use super::record::InodeRecord;
+use super::{Standing, unless_missing};
+use crate::tree::Tree;
+use crate::tree::open_files::open_place;
+use crate::tree::resolve::{Node, gfid_of};
+
+/// The brick at one of its snapshots. ESTALE once that is deleted, EIO where a thing is lost.
+#[derive(Clone, Copy)]
+pub(crate) struct Moment<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) number: u64,
+}
+
+/// The epochs that have something to say about an inode, the oldest first.
+struct History {
+    epochs: Vec<Arc<Epoch>>,
+    /// What they lack is in the brick's tree.
+    is_living: bool,
+}
+
+impl Moment<'_> {
+    /// Calls `read` under the inode's lock.
+    fn with<T>(self, gfid: Gfid, read: impl FnOnce(History) -> Result<T>) -> Result<T> {
+        let (past, inode) = (&self.tree.past, self.tree.inodes.get(gfid));
+        let is_since = |(epoch, _): &&(Arc<Epoch>, Standing)| epoch.number >= self.number;
+        past.chain.load_full().epochs.iter().filter(is_since).try_for_each(|(epoch, _)| epoch.index())?;
+        let (_records, chain) = (inode.past(), past.chain.load_full());
+        let mut history = History { epochs: Vec::new(), is_living: true };
+        for (epoch, _) in chain.epochs.iter().filter(is_since).filter(|(epoch, _)| epoch.may_have(gfid)) {
+            history.epochs.push(Arc::clone(epoch));
+            if epoch.has(RecordKind::End, gfid)? || epoch.is_unborn(gfid)? {
+                history.is_living = false;
+                break;
+            }
+        }
+        let found = read(history);
+        if past.holds(self.number) { found } else { Err(Errno::ESTALE) }
+    }
+
+    fn living(self, gfid: Gfid) -> Result<Node> {
+        self.tree.find_living(gfid)?.ok_or(Errno::EIO)
+    }
+
+    pub(crate) fn inode(self, gfid: Gfid) -> Result<Former<InodeRecord>> {
+        self.with(gfid, |history| {
+            let first = history.epochs.iter().find_map(|epoch| epoch.inode(gfid).transpose());
+            first.unwrap_or_else(|| self.tree.living_record(gfid))
+        })
+    }
+
+    /// What a name in a directory led to. An inode without a gfid is in no snapshot.
+    pub(crate) fn name(self, parent: Gfid, name: &EntryName) -> Result<Former<Gfid>> {
+        self.with(parent, |history| {
+            match history.epochs.iter().find_map(|epoch| epoch.name(parent, name.as_bytes()).transpose()) {
+                Some(former) => former,
+                None if history.is_living => {
+                    let dir = self.living(parent)?;
+                    Ok(unless_missing(gfid_of(Loc::At(dir.dir()?.as_fd(), name.as_bytes())))?.flatten())
+                }
+                None => Ok(None),
+            }
+        })
+    }
+
+    /// The names in a directory, sorted, so that all holders list them alike.
+    pub(crate) fn names(self, parent: Gfid) -> Result<Vec<Vec<u8>>> {
+        self.with(parent, |history| {
+            let mut was_taken = BTreeMap::new();
+            if history.is_living {
+                let dir = at::open_dir(self.living(parent)?.dir()?.as_fd(), b".")?;
+                was_taken.extend(dirents::names(dir.as_fd())?.into_iter().map(|name| (name, true)));
+            }
+            for epoch in history.epochs.iter().rev() {
+                for name in epoch.names(parent)? {
+                    let former = epoch.name(parent, &name)?.flatten();
+                    was_taken.insert(name, former.is_some());
+                }
+            }
+            Ok(was_taken.into_iter().filter(|(_, was_taken)| *was_taken).map(|(name, _)| name).collect())
+        })
+    }
+
+    /// Bytes of a file, within its size at the snapshot.
+    pub(crate) fn contents(self, gfid: Gfid, wanted: Range<u64>) -> Result<Vec<u8>> {
+        if wanted.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.with(gfid, |history| {
+            let (mut bytes, mut found) = (vec![0; (wanted.end - wanted.start) as usize], RangeSet::new());
+            // Returns whether the file has all of the range.
+            let mut fill = |from: BorrowedFd<'_>, range: Range<u64>| {
+                let part = file::read_at(from, range.start, (range.end - range.start) as usize)?;
+                bytes[(range.start - wanted.start) as usize..][..part.len()].copy_from_slice(&part);
+                Ok::<_, Errno>(part.len() as u64 == range.end - range.start)
+            };
+            for epoch in &history.epochs {
+                let (saved, gaps): (_, Vec<_>) = (epoch.ranges(gfid)?, found.gaps(&wanted).collect());
+                for gap in gaps {
+                    for range in saved.overlapping(&gap).map(|it| it.start.max(gap.start)..it.end.min(gap.end)) {
+                        fill(epoch.data(gfid)?.as_fd(), range.clone())?;
+                        found.insert(range);
+                    }
+                }
+            }
+            let gaps: Vec<_> = found.gaps(&wanted).collect();
+            if !gaps.is_empty() {
+                let open = || open_place(&self.living(gfid)?, OpenFlags::RDONLY);
+                let rest = match history.epochs.last().filter(|_| !history.is_living) {
+                    Some(last) => last.ended_file(gfid)?.ok_or(Errno::EIO)?,
+                    // The file may be parked between the two steps.
+                    None => unless_missing(open())?.map_or_else(open, Ok)?,
+                };
+                for gap in gaps {
+                    fill(rest.as_fd(), gap)?.then_some(()).ok_or(Errno::EIO)?;
+                }
+            }
+            Ok(bytes)
+        })
+    }
+}

@@ -1,0 +1,178 @@
+//! What bricks are told of snapshots, and which bricks of a replica set hold a new one (ADR 33).
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use mortar_api::snapshot::CutReport;
+
+/// A mount pauses, and a brick holds changes back, for no longer than this.
+pub const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// For this long after a brick's start, mounts may still be making up for what a power cut has taken from it.
+const YOUNG_MS: u64 = 15_000;
+/// Bricks whose ages differ by less have started together.
+const TOGETHER_MS: u64 = 2_000;
+
+/// Follows a brick's path in the name of a view. No brick's path has two slashes in a row.
+const VIEW_INFIX: &str = "//snapshot/";
+
+/// The name under which a brick serves a snapshot. A program that knows no snapshots refuses it.
+pub fn view_name(brick: &str, number: u64) -> String {
+    format!("{brick}{VIEW_INFIX}{number}")
+}
+
+/// The brick's path in a name that a client asks for, and the snapshot's number if it has one.
+pub fn split_view_name(name: &str) -> (&str, Option<u64>) {
+    let view = name.rsplit_once(VIEW_INFIX).and_then(|(brick, number)| Some((brick, Some(number.parse().ok()?))));
+    view.unwrap_or((name, None))
+}
+
+/// The snapshots of a volume, as the volfiles of its bricks state them: `9,3,7+` for two of them, the second active.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct SnapshotTerms {
+    /// The highest number that the pool has recorded.
+    pub last: u64,
+    /// For each snapshot, whether it is active.
+    pub kept: BTreeMap<u64, bool>,
+}
+
+impl SnapshotTerms {
+    /// The option of `storage/posix`.
+    pub const OPTION: &str = "snapshots";
+
+    /// A number beyond `last` may be that of a snapshot which is just being taken, or which an old volfile lacks.
+    pub fn is_deleted(&self, number: u64) -> bool {
+        number <= self.last && !self.kept.contains_key(&number)
+    }
+
+    pub fn is_active(&self, number: u64) -> bool {
+        self.kept.get(&number) == Some(&true)
+    }
+}
+
+impl fmt::Display for SnapshotTerms {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.last)?;
+        self.kept.iter().try_for_each(|(number, is_active)| write!(f, ",{number}{}", if *is_active { "+" } else { "" }))
+    }
+}
+
+impl FromStr for SnapshotTerms {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut words = text.split(',');
+        let last = words.next().unwrap_or_default().parse()?;
+        let kept = words.map(|word| Ok((word.trim_end_matches('+').parse()?, word.ends_with('+'))));
+        Ok(Self { last, kept: kept.collect::<Result<_, Self::Err>>()? })
+    }
+}
+
+/// A brick of a replica set at a cut.
+#[derive(Clone, Default, Debug)]
+pub struct CutMember {
+    pub id: String,
+    pub is_arbiter: bool,
+    pub is_fenced: bool,
+    /// `None`: it takes no part.
+    pub report: Option<CutReport>,
+}
+
+/// The bricks of a set that are to hold a snapshot.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Holders {
+    /// Their places in the set. Never empty.
+    pub places: Vec<usize>,
+    /// More bricks would hold it if no change had been under way.
+    pub is_unsettled: bool,
+}
+
+/// Why no brick of a set can hold a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NoHolder {
+    /// Those that take no part may have changes that the others lack.
+    TooFew,
+    AllBehind,
+}
+
+/// Chooses bricks that have every acknowledged change, and are equal.
+///
+/// # Errors
+/// There is none.
+pub fn holders(set: &[CutMember], has_witness: bool) -> Result<Holders, NoHolder> {
+    let reports = || set.iter().filter_map(|member| member.report.as_ref());
+    if reports().count() * 2 + usize::from(has_witness) <= set.len() {
+        return Err(NoHolder::TooFew);
+    }
+    let is_whole = |member: &CutMember, own: &CutReport| {
+        let is_accused = reports().any(|other| other.accused.contains(&member.id));
+        !(member.is_arbiter || member.is_fenced || own.is_being_filled || is_accused)
+    };
+    let whole = set.iter().enumerate().filter_map(|(at, member)| Some((at, member, member.report.as_ref()?)));
+    let whole: Vec<(usize, &CutReport)> =
+        whole.filter(|(_, member, own)| is_whole(member, own)).map(|(at, _, own)| (at, own)).collect();
+    // A mount that lacks a brick accuses it of a power cut's losses only when it is back.
+    let rank = |own: &CutReport| (own.paused.len(), own.age_ms.min(YOUNG_MS));
+    let (first, best) = *whole.iter().rev().max_by_key(|(_, own)| rank(own)).ok_or(NoHolder::AllBehind)?;
+    let is_peer = |own: &CutReport| {
+        own.paused == best.paused && (own.age_ms >= YOUNG_MS || own.age_ms + TOGETHER_MS > best.age_ms)
+    };
+    let places: Vec<usize> = whole.iter().filter(|(_, own)| is_peer(own)).map(|(at, _)| *at).collect();
+    let is_unsettled = places.len() > 1 && reports().any(|report| report.is_unsettled);
+    Ok(Holders { places: if is_unsettled { vec![first] } else { places }, is_unsettled })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chosen(count: usize, has_witness: bool, change: fn(&mut [CutMember])) -> Result<Vec<usize>, NoHolder> {
+        let report = Some(CutReport { age_ms: 60_000, ..CutReport::default() });
+        let member = |at: usize| CutMember { id: at.to_string(), report: report.clone(), ..CutMember::default() };
+        let mut set: Vec<CutMember> = (0..count).map(member).collect();
+        change(&mut set);
+        holders(&set, has_witness).map(|holders| holders.places)
+    }
+
+    fn said(member: &mut CutMember) -> &mut CutReport {
+        member.report.get_or_insert_default()
+    }
+
+    #[test]
+    fn equal_copies_hold_a_snapshot_and_those_that_may_be_behind_do_not() {
+        assert_eq!(chosen(1, false, |_| {}), Ok(vec![0]));
+        assert_eq!(chosen(3, false, |set| set[2].is_arbiter = true), Ok(vec![0, 1]));
+        assert_eq!(chosen(3, false, |set| _ = said(&mut set[2]).accused.insert("0".into())), Ok(vec![1, 2]));
+        assert_eq!(chosen(2, false, |set| said(&mut set[0]).is_being_filled = true), Ok(vec![1]));
+        assert_eq!(chosen(2, false, |set| _ = said(&mut set[1]).paused.insert("mount".into())), Ok(vec![1]));
+        assert_eq!(chosen(2, false, |set| said(&mut set[0]).age_ms = 3000), Ok(vec![1]));
+        assert_eq!(chosen(2, false, |set| set.iter_mut().for_each(|it| said(it).age_ms = 3000)), Ok(vec![0, 1]));
+    }
+
+    #[test]
+    fn copies_that_may_differ_leave_one_holder() {
+        assert_eq!(chosen(3, false, |set| said(&mut set[2]).is_unsettled = true), Ok(vec![0]));
+    }
+
+    #[test]
+    fn absent_bricks_must_be_outvoted() {
+        assert_eq!(chosen(1, false, |set| set[0].report = None), Err(NoHolder::TooFew));
+        assert_eq!(chosen(2, false, |set| set[0].report = None), Err(NoHolder::TooFew));
+        assert_eq!(chosen(3, false, |set| set[0].report = None), Ok(vec![1, 2]));
+        assert_eq!(chosen(2, true, |set| set[0].report = None), Ok(vec![1]));
+        assert_eq!(chosen(2, true, |set| (set[0].report, set[1].is_fenced) = (None, true)), Err(NoHolder::AllBehind));
+    }
+
+    #[test]
+    fn terms_and_names_are_read_as_they_are_written() {
+        let terms: SnapshotTerms = "9,3,7+".parse().unwrap();
+        assert_eq!(terms.to_string(), "9,3,7+");
+        assert_eq!([3, 5, 7, 10].map(|it| terms.is_deleted(it)), [false, true, false, false]);
+        assert_eq!([3, 7].map(|it| terms.is_active(it)), [false, true]);
+        assert!("9,x".parse::<SnapshotTerms>().is_err());
+        assert_eq!(split_view_name(&view_name("/srv/b", 7)), ("/srv/b", Some(7)));
+        assert_eq!(split_view_name("/srv/snapshot/7"), ("/srv/snapshot/7", None));
+    }
+}
