@@ -17,6 +17,7 @@ mod report;
 mod round;
 mod settings;
 mod setup;
+mod snapshots;
 mod work;
 mod worker;
 

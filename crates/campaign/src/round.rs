@@ -1,5 +1,6 @@
 //! One round: the work begins, a pair of events strikes, the volume heals, and all is judged.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Sender};
 
 use anyhow::{Result, ensure};
@@ -15,6 +16,7 @@ use crate::ledger::Answer;
 use crate::offline;
 use crate::plan::{Blow, Plan, Timing};
 use crate::setup::{CLIENTS, FRESH_CLIENT, GLUSTERFS_CLIENT};
+use crate::snapshots::{self, Album};
 use crate::work::fill;
 use crate::worker::Phase;
 
@@ -54,7 +56,17 @@ pub(crate) fn play<'a>(cluster: &'a Cluster, plan: &Plan, resting: &mut Option<C
         return Ok(outcome);
     }
     clock::sleep(CALM);
-    let strikes = strike_pair(cluster, plan, crew.clock, &mut outcome);
+    let mut album = None;
+    if settings.snapshots && snapshots::suit(plan) {
+        outcome.check("snapshot", Album::begin(cluster, crew.folder_in_volume()).map(|begun| album = Some(begun)));
+    }
+    let has_ended = AtomicBool::new(false);
+    let strikes = std::thread::scope(|scope| {
+        scope.spawn(|| album.iter_mut().for_each(|album| album.take_until(&has_ended)));
+        let strikes = strike_pair(cluster, plan, crew.clock, &mut outcome);
+        has_ended.store(true, Ordering::Relaxed);
+        strikes
+    });
     for (Blow { event, aim }, strike) in plan.blows.iter().zip(&strikes) {
         let is_other_empty = plan.blows.iter().any(|it| it.event.harm == Harm::Disk && it.aim.server != aim.server);
         let takes_all_copies = event.harm == Harm::AllServers || plan.setup.layout.copies() == 1 || is_other_empty;
@@ -90,6 +102,13 @@ pub(crate) fn play<'a>(cluster: &'a Cluster, plan: &Plan, resting: &mut Option<C
         let fault =
             |error| Fault { breach: Breach::WrongData, subject: "quota".to_owned(), seen: format!("{error:#}") };
         outcome.faults.extend(counted.err().map(fault));
+    }
+    if let Some(Err(error)) = album.map(|album| album.judge(!crew.blackouts.is_empty())) {
+        outcome.faults.push(Fault {
+            breach: Breach::WrongData,
+            subject: "snapshots".to_owned(),
+            seen: format!("{error:#}"),
+        });
     }
     if let Some(earlier) = resting.take() {
         retire(cluster, &earlier, &mut outcome)?;

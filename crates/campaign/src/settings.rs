@@ -50,6 +50,9 @@ pub struct Settings {
     /// Whether a volume has quota
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub(crate) quota: Option<bool>,
+    /// Take snapshots all through each round whose events exchange no brick
+    #[arg(long)]
+    pub(crate) snapshots: bool,
     /// Whether GlusterFS's client is one of the hosts
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub(crate) glusterfs: Option<bool>,
@@ -130,6 +133,7 @@ impl Settings {
             format!("--sharded {} --glusterfs {} --acl {}", yes(setup.sharded), yes(setup.glusterfs), yes(setup.acl)),
             format!("--quota {} --pair {},{}", yes(setup.quota), first.event.name, second.event.name),
         ];
+        words.extend(self.snapshots.then(|| "--snapshots".to_owned()));
         words.extend(self.timing.map(|timing| format!("--timing {}", word(&timing))));
         words.extend((!self.without.is_empty()).then(|| format!("--without {}", self.without.join(","))));
         words.extend((!self.work.is_empty()).then(|| format!("--work {}", self.work.join(","))));
