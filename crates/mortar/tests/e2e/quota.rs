@@ -306,6 +306,22 @@ fn directory_moves() -> Result<()> {
 }
 
 #[test]
+fn the_bytes_of_a_refused_write_are_not_read_back() {
+    if needs::met("the_bytes_of_a_refused_write_are_not_read_back", &needs::LAB) {
+        must(refused_write());
+    }
+}
+
+fn refused_write() -> Result<()> {
+    let lab = volume(1, "gfs1:/srv/gfs/a")?;
+    lab.host("kolab").ok("head -c 1M /dev/zero >/mnt/v/file")?;
+    quota(&lab, "limit-usage / 1KB")?;
+    let write = "yes | dd of=/mnt/v/file bs=200000 count=1 seek=5 conv=notrunc iflag=fullblock";
+    says(lab.host("kolab"), &format!("cat /mnt/v/file >/dev/null && ! {write}"), "Disk quota exceeded")?;
+    lab.host("kolab").ok("cmp -n 1M /mnt/v/file /dev/zero").map(drop)
+}
+
+#[test]
 fn a_directory_brings_no_early_answers_into_a_limit() {
     if needs::met("a_directory_brings_no_early_answers_into_a_limit", &needs::LAB) {
         must(moves_while_written("gfs1:/srv/gfs/a").context("one set"));

@@ -125,6 +125,9 @@ pub(super) async fn write(
         pages.drop_written(nodes, file.node, offset..end).await;
     } else if file.appends && write_flags & abi::WRITE_CACHE == 0 {
         pages.drop_appended(nodes, file.node, offset).await;
+    } else if write_flags & abi::WRITE_CACHE == 0 {
+        let stored = written.as_ref().map_or(0, |reply| reply.written);
+        pages.drop_refused(file.node, offset.saturating_add(stored.into())..end).await;
     }
     let (written, mut stat) = written.map(|reply| (reply.written, reply.post))?;
     if flags & O_APPEND != 0 && !file.appends && !config.writeback_cache && !stat.is_empty() && stat.size != end {

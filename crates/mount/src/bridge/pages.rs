@@ -18,6 +18,8 @@ use crate::nodes::{FileHandle, NameInDirectory, NodeId, NodeTable};
 const DIRECT_TIMEOUT: Duration = Duration::from_millis(200);
 /// The longest wait for pages that are being read or written. It is reached only if a brick has stalled.
 const PAGES_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest wait for the last page of a write that has failed. The kernel may keep it locked until it has the answer.
+const LAST_PAGE_TIMEOUT: Duration = Duration::from_millis(20);
 /// Threads that may wait for pages at a time. The reads that hold those pages need threads, too.
 const THREADS_MAX: usize = 64;
 
@@ -132,6 +134,17 @@ impl Pages {
     pub(super) async fn drop_written(&self, nodes: &NodeTable, node: NodeId, range: Range<u64>) {
         if nodes.was_read(node) {
             self.drop_pages(node, range, DIRECT_TIMEOUT).await;
+        }
+    }
+
+    /// Drops the pages of what a write has not stored, before it is answered. The kernel has copied the data into them, and
+    /// some kernels keep it there.
+    pub(super) async fn drop_refused(&self, node: NodeId, range: Range<u64>) {
+        let last = (range.end - range.end % rustix::param::page_size() as u64).max(range.start);
+        for (part, limit) in [(range.start..last, DIRECT_TIMEOUT), (last..range.end, LAST_PAGE_TIMEOUT)] {
+            if !part.is_empty() {
+                self.drop_pages(node, part, limit).await;
+            }
         }
     }
 
