@@ -64,11 +64,8 @@ impl ReplicaSet {
         format!("{}{}", keys::PARKING_PREFIX, Gfid(self.volume_id)).into()
     }
 
-    /// The parking directory's gfid on every brick: the volume's id with the lowest bit of the first byte flipped.
     pub fn parking_gfid(&self) -> Gfid {
-        let mut bytes = self.volume_id;
-        bytes[0] ^= 1;
-        Gfid(bytes)
+        mortar_logic::heal::parking_gfid(Gfid(self.volume_id))
     }
 
     /// Whether the name is the parking directory or lies in it. Such a name is never healed: a parked inode is stale, and

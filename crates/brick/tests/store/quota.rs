@@ -9,11 +9,11 @@ use mortar_api::quota::{FolderUse, LimitId, QuotaAnswer, QuotaQuestion, Unit};
 use mortar_brick::store::StoreOptions;
 use mortar_logic::quota::{self, Bounds, QuotaTerms};
 use mortar_testkit::wait;
-use mortar_types::fop::{Mknod, Rename, Rmdir, Setattr, Truncate, setattr_valid};
-use mortar_types::keys::{INTERNAL_FOP, RENAMES, XATTR_DHT_LINKTO};
+use mortar_types::fop::{Mkdir, Mknod, Rename, Rmdir, Setattr, Truncate, setattr_valid};
+use mortar_types::keys::{INTERNAL_FOP, PARKING_PREFIX, RENAMES, XATTR_DHT_LINKTO};
 use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Pid, Value};
 
-use crate::support::{Brick, bytes, gfid_req, options};
+use crate::support::{Brick, VOLUME, bytes, gfid_req, options};
 
 const MIB: u64 = 1 << 20;
 
@@ -168,4 +168,14 @@ fn a_file_without_notes_of_its_names_is_found_by_a_recount() {
     resize(&brick, file, 4 * MIB).unwrap();
     assert!(wait::until(Duration::from_secs(60), || counted(&brick, folder).is_some_and(|used| used.bytes == 4 * MIB)));
     assert_eq!(resize(&brick, file, 5 * MIB), Err(Errno::EDQUOT));
+}
+
+#[test]
+fn the_parking_directory_of_heals_is_not_in_the_size_of_the_root() {
+    let Some(brick) = brick() else { return };
+    limit(&brick, &[]);
+    let before = await_count(&brick);
+    let (name, xdata) = (format!("{PARKING_PREFIX}{VOLUME}"), gfid_req(mortar_logic::heal::parking_gfid(VOLUME)));
+    brick.call(Mkdir { parent: Gfid::ROOT, mode: 0o700, umask: 0, name: bytes(&name), xdata }).unwrap();
+    assert_eq!(await_count(&brick), before);
 }

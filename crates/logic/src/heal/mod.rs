@@ -40,3 +40,9 @@ pub enum Resolve {
     /// This copy wins (`source-brick`).
     Child(mortar_types::SubvolId),
 }
+
+/// The parking directory's gfid on every brick: the volume's id with the lowest bit of the first byte flipped.
+pub const fn parking_gfid(mut volume_id: mortar_types::Gfid) -> mortar_types::Gfid {
+    volume_id.0[0] ^= 1;
+    volume_id
+}

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mortar_api::quota::{FillingFolder, LimitId, QuotaAnswer, QuotaQuestion, SeenFolder, Share, Subject, Unit};
 use mortar_logic::quota::round::{PULSE, SILENCE};
-use mortar_logic::quota::{Asker, folder_gfid, folder_id};
+use mortar_logic::quota::{self, Asker, folder_gfid, folder_id};
 use mortar_sys::at::OpenFlags;
 use mortar_sys::{Loc, Result, at, file};
 use mortar_types::{Errno, Gfid};
@@ -109,7 +109,8 @@ impl Meter {
             }
             QuotaQuestion::Largest { folder, count } => {
                 let largest = self.accounts.lock().ledger.largest(folder_gfid(folder), count);
-                QuotaAnswer::Largest { folders: largest.into_iter().map(folder_id).collect() }
+                let shown = largest.into_iter().filter(|gfid| *gfid != self.parking());
+                QuotaAnswer::Largest { folders: shown.map(folder_id).collect() }
             }
             QuotaQuestion::Collect { ballot, limits } => self.collect(ballot, &limits)?,
             QuotaQuestion::Grant { ballot, shares } => self.grant(ballot, &shares)?,
@@ -210,10 +211,16 @@ impl Meter {
         Some(String::from_utf8_lossy(&path).into_owned())
     }
 
+    /// The directory in which heals park what they cannot place yet. No mount shows it.
+    fn parking(&self) -> Gfid {
+        mortar_logic::heal::parking_gfid(self.tree.settings.get().volume_id)
+    }
+
     fn see(&self, subject: Subject) -> Option<SeenFolder> {
         let path = if let Subject::Folder(id) = subject { self.path_of(folder_gfid(id))? } else { subject.to_string() };
         let accounts = self.accounts.lock();
-        let total = accounts.ledger.total_of(subject);
+        let parked = accounts.ledger.total(self.parking()).filter(|_| subject == quota::folder(Gfid::ROOT));
+        let total = accounts.ledger.total_of(subject).map(|total| total - parked.unwrap_or_default());
         let hard = |unit| Some((unit, accounts.terms().limits.get(&LimitId { subject, unit })?.hard));
         Some(SeenFolder {
             path,
