@@ -28,11 +28,11 @@ pub enum SnapshotWords {
     /// Delete snapshots, and free their space
     #[command(override_usage = "snapshot delete (all | snapname | volume <volname>)")]
     Delete { words: Vec<String> },
-    #[command(hide = true)]
+    #[command(hide = true, override_usage = "snapshot restore <snapname>")]
     Restore(Unserved),
-    #[command(hide = true)]
+    #[command(hide = true, override_usage = "snapshot clone <clonename> <snapname>")]
     Clone(Unserved),
-    #[command(hide = true)]
+    #[command(hide = true, override_usage = "snapshot config [volname]")]
     Config(Unserved),
     #[command(hide = true, override_usage = "snapshot help")]
     Help { surplus: Vec<String> },

@@ -29,6 +29,8 @@ use tokio::time::Instant;
 pub use contact::Contact;
 use trust::ServerTrust;
 
+const NO_SNAPSHOT: &str = ". A snapshot must be activated, and is mounted whole, as /snaps/SNAPSHOT/VOLUME";
+
 /// The GETSPEC flag that asks for the list of other volfile servers (`glusterfsd-mgmt.c: glusterfs_volfile_fetch_one`).
 const WANT_SERVERS: u32 = 1;
 
@@ -109,7 +111,7 @@ pub enum GetspecError {
     Unreachable { server: String, reason: String },
     #[error("volfile server {server} does not answer")]
     Timeout { server: String },
-    #[error("volfile server {server} has no volume {key}")]
+    #[error("volfile server {server} has no volume {key}{}", if .key.starts_with("/snaps/") { NO_SNAPSHOT } else { "" })]
     UnknownVolume { server: String, key: String },
     #[error("volume {key} needs a newer client (volfile server {server})")]
     TooOld { server: String, key: String },

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use mortar_api::snapshot::CutReport;
+use mortar_types::Gfid;
 
 /// A mount pauses, and a brick holds changes back, for no longer than this.
 pub const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -27,6 +28,12 @@ pub fn view_name(brick: &str, number: u64) -> String {
 pub fn split_view_name(name: &str) -> (&str, Option<u64>) {
     let view = name.rsplit_once(VIEW_INFIX).and_then(|(brick, number)| Some((brick, Some(number.parse().ok()?))));
     view.unwrap_or((name, None))
+}
+
+/// The volume id that a view states. Clients keep to the id that they have seen first, so a mount of a deleted snapshot
+/// refuses another one of the same name.
+pub const fn view_id(volume_id: Gfid, number: u64) -> Gfid {
+    Gfid((u128::from_be_bytes(volume_id.0) ^ number as u128).to_be_bytes())
 }
 
 /// The snapshots of a volume, as the volfiles of its bricks state them: `9,3,7+` for two of them, the second active.

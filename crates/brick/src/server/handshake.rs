@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mortar_api::access::{Rights, SquashedUsers};
 use mortar_logic::guard::{Guard, NOT_LET_IN, Visitor};
-use mortar_logic::snapshot::split_view_name;
+use mortar_logic::snapshot::{split_view_name, view_id};
 use mortar_rpc::server::{Connection, Peer};
 use mortar_types::fop::Getxattr;
 use mortar_types::keys::{
@@ -180,8 +180,9 @@ async fn admit(
     let (wanted, snapshot) = split_view_name(wanted);
     let is_ours = wanted == brick.name;
     if is_ours {
-        check_volume_id(brick, params)?;
-        reply.set("volume-id", Value::str(brick.volume_id.to_string()));
+        let volume_id = snapshot.map_or(brick.volume_id, |number| view_id(brick.volume_id, number));
+        check_volume_id(volume_id, params)?;
+        reply.set("volume-id", Value::str(volume_id.to_string()));
     }
     check_version(params)?;
     if !is_ours {
@@ -323,9 +324,9 @@ fn find_view(brick: &Brick, number: u64, folder: &WantedFolder, rights: &Rights)
     brick.stack.store.view(number).ok_or_else(|| Refusal::new(Errno::ENOENT, "The brick does not serve this snapshot"))
 }
 
-fn check_volume_id(brick: &Brick, params: &Dict) -> Result<(), Refusal> {
+fn check_volume_id(own: Gfid, params: &Dict) -> Result<(), Refusal> {
     let Some(asked) = params.get_str("volume-id") else { return Ok(()) };
-    if asked.parse::<Gfid>().is_ok_and(|asked| asked == brick.volume_id) {
+    if asked.parse::<Gfid>().is_ok_and(|asked| asked == own) {
         return Ok(());
     }
     let text = "Volume-ID different, possible case of same brick re-used in another volume";

@@ -38,11 +38,12 @@ impl StoreParts {
         let root = open_root(&options)?;
         prepare_hidden(root.as_fd(), &options)?;
         let brick = Self::new(open_parts(Arc::new(root), options)?);
+        // On a full disk the replay may need the room of a deleted snapshot.
+        brick.follow_snapshots();
         brick.replay_intents()?;
         health::sign(&brick.tree.root);
         brick.mark_listed_changes();
         brick.own_root();
-        brick.follow_snapshots();
         brick.quota.follow(brick.tree.settings.get().quota.clone());
         Ok(brick)
     }

@@ -74,7 +74,8 @@ impl View {
             return Ok(done());
         }
         if !self.brick.tree.settings.get().snapshots.is_active(self.number) {
-            return Err(Errno::ESTALE);
+            // After ESTALE a program would take its files for removed.
+            return Err(Errno::EIO);
         }
         let gfid = request.gfid().unwrap_or(Gfid::NULL);
         let open = |want| {

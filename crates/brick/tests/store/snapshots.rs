@@ -316,7 +316,7 @@ fn a_view_has_the_rights_of_its_time_and_changes_nothing() {
     };
     assert_eq!([open(0, 0), open(1000, 0), open(0, 1)], [Ok(()), Err(Errno::EACCES), Err(Errno::EROFS)]);
     album.delete(&brick, 1);
-    assert_eq!(open(0, 0), Err(Errno::ESTALE));
+    assert_eq!(open(0, 0), Err(Errno::EIO));
 }
 
 #[test]

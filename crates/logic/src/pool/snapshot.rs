@@ -65,7 +65,7 @@ pub enum SnapshotRefusal {
     Missing(String),
     #[error(
         "{0:?} cannot be the name of a snapshot. Use up to {NAME_BYTES_MAX} letters, digits, '-', '_' and '.', and begin \
-         with a letter or a digit."
+         with a letter or a digit. 'all' and 'volume' are taken."
     )]
     BadName(String),
     #[error("A description has at most {DESCRIPTION_BYTES_MAX} bytes. Shorten it.")]

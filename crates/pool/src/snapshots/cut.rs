@@ -41,10 +41,13 @@ struct Cut<'a> {
 /// # Errors
 /// A replica set has no brick that can hold it.
 pub(crate) async fn take(node: &Node, volume: &Volume, first: u64) -> Result<Taken, Error> {
-    let absent = holdings(node, volume).await.into_iter().map(Result::err).collect();
-    let mut cut = Cut { node, volume, number: first, absent };
+    let mut cut = Cut { node, volume, number: first, absent: Vec::new() };
     loop {
         let is_last = cut.number + 1 == first + ATTEMPTS;
+        // A brick that was too slow gets a second chance, and then the others go on without it.
+        if !is_last {
+            cut.absent = holdings(node, volume).await.into_iter().map(Result::err).collect();
+        }
         match cut.hold().await {
             Ok(sets) if is_last || sets.iter().all(|set| !set.is_unsettled) => return cut.begin(&sets).await,
             outcome => {
@@ -132,7 +135,7 @@ impl Cut<'_> {
         };
         let message = match absent.is_empty() {
             true => format!("{what}. Try again when 'volume heal {} info' lists nothing.", self.volume.name),
-            false => format!("{what} ({absent}). Bring the bricks back, and try again."),
+            false => format!("{what} ({absent}). See `mortar status`, and try again when they are well."),
         };
         Error::new(ErrorKind::Unreachable, message)
     }
@@ -143,7 +146,7 @@ impl Cut<'_> {
         let answers = self.step(|at| if holds(at) { CutStep::Begin } else { CutStep::Resume }, SYNCED_WITHIN).await;
         for (at, answer) in answers.into_iter().enumerate() {
             let passed_over = match sets[at / set_len].is_unsettled {
-                true => "a change may have been under way, by a client of GlusterFS or one that has died",
+                true => "a change may have been under way, by a client that did not pause or has died",
                 false => "it may lack changes",
             };
             let why = answer.and_then(Result::err).or_else(|| (!holds(at)).then(|| passed_over.to_owned()));

@@ -346,7 +346,9 @@ impl Epoch {
         if ranges.is_empty() {
             self.settle(&folder)?;
         }
-        new.iter().try_for_each(|range| copy(from, data.as_fd(), range.clone()))?;
+        let copied = new.iter().try_for_each(|range| copy(from, data.as_fd(), range.clone()));
+        // A truncation that fails would otherwise leave the disk full.
+        copied.inspect_err(|_| new.iter().for_each(|range| punch(data.as_fd(), range)))?;
         file::fdatasync(data.as_fd())?;
         self.maps.lock().remove(&gfid);
         let entries: Vec<u8> = new.iter().flat_map(|it| [it.start, it.end]).flat_map(u64::to_be_bytes).collect();

@@ -64,7 +64,7 @@ fn merge_epoch(tree: &Tree, deleted: &Epoch, earlier: Option<&Epoch>) -> Result<
         let mut outcome = Ok(());
         // What is dropped makes room for what could not be moved.
         for gfid in deleted.gfids()? {
-            let (_pass, inode) = (tree.barrier.blocking_read(), tree.inodes.get(gfid));
+            let inode = tree.inodes.get(gfid);
             let mut saved = inode.past();
             *saved = None;
             outcome = merge(gfid, deleted, earlier).and(outcome);

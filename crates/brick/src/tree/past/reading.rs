@@ -17,7 +17,7 @@ use crate::tree::Tree;
 use crate::tree::open_files::open_place;
 use crate::tree::resolve::{Node, gfid_of};
 
-/// The brick at one of its snapshots. ESTALE once that is deleted, EIO where a thing is lost.
+/// The brick at one of its snapshots. EIO once that is deleted, and where a thing is lost.
 #[derive(Clone, Copy)]
 pub(crate) struct Moment<'a> {
     pub(crate) tree: &'a Tree,
@@ -47,7 +47,7 @@ impl Moment<'_> {
             }
         }
         let found = read(history);
-        if past.holds(self.number) { found } else { Err(Errno::ESTALE) }
+        if past.holds(self.number) { found } else { Err(Errno::EIO) }
     }
 
     fn living(self, gfid: Gfid) -> Result<Node> {
