@@ -16,7 +16,7 @@
 //! Invariants:
 //! * No symbolic link below the brick is ever followed, and no name has a slash: nothing outside the brick is reached.
 //! * `.glusterfs` is never seen nor touched through a name.
-//! * No inode's lock is held across an await: the only awaits are in this file, and for rounds of `quota`.
+//! * No inode's lock is held across an await: the only awaits are in this file, in `snapshots` and `view`, and for rounds of `quota`.
 //! * What was acknowledged after an fsync is on disk, or the fd says EIO from then on.
 //!
 //! It can fail with whatever the file system says: ENOSPC, EDQUOT, EIO and EROFS are answered as they are.

@@ -27,6 +27,7 @@ const FIND_AGAIN: Duration = Duration::from_millis(5);
 /// What an epoch has of an inode.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Saved {
+    /// Its number. 0, which no epoch has, makes the next change read the records again.
     epoch: u64,
     /// The inode's size at the epoch's beginning.
     size: Former<u64>,
@@ -209,7 +210,6 @@ impl Saver<'_> {
     pub(crate) fn free(self, inode: &Inode, dir: BorrowedFd<'_>, path: &[u8]) -> Result<()> {
         let free = |epoch: &Epoch, saved: &mut Saved| {
             if saved.open_size().is_some() && is_regular(&at::stat(dir, path)?) {
-                // Whether the rename was made is read from the disk after a failure.
                 saved.epoch = 0;
                 return epoch.end_with_file(inode.gfid, dir, path);
             }
