@@ -150,7 +150,7 @@ fn away() -> Result<()> {
     gluster(&lab, "snapshot delete both")?;
     take(&lab, "both")?;
     // The second mount gives the first one time to get the new volfile.
-    kolab.ok("mkdir /mnt/t && mount -t glusterfs gfs1:/snaps/both/imap0 /mnt/t && cat /mnt/t/image >/dev/null")?;
+    kolab.ok("mkdir -p /mnt/t && mount -t glusterfs gfs1:/snaps/both/imap0 /mnt/t && cat /mnt/t/image >/dev/null")?;
     kolab.ok_within(PATIENCE, "! cat /mnt/s/image >/dev/null").map(drop).context("the mount has changed its snapshot")
 }
 
