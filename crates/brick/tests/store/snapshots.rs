@@ -109,14 +109,14 @@ fn brick() -> Option<Brick> {
 /// Changes of all kinds, also a healer's, on a few names. Many of them fail.
 struct Churn {
     state: u64,
-    /// Every inode that has existed.
-    known: Vec<Gfid>,
+    /// Every file and every directory that has existed. A healer never gives the gfid of one to the other.
+    known: [Vec<Gfid>; 2],
     open: Vec<(Gfid, Fd)>,
 }
 
 impl Churn {
     fn new(seed: u64) -> Self {
-        Self { state: seed, known: vec![Gfid::ROOT], open: Vec::new() }
+        Self { state: seed, known: Default::default(), open: Vec::new() }
     }
 
     fn draw(&mut self, count: u64) -> u64 {
@@ -138,12 +138,14 @@ impl Churn {
         let ((parent, name), (to, other), fd) = (self.place(brick), self.place(brick), Fd::ANONYMOUS);
         let gfid = brick.lookup(parent, &name).map_or(Gfid::TRASH, |stat| stat.gfid);
         let (offset, size, fill) = (self.draw(SIZE_MAX), self.draw(SIZE_MAX / 4) + 1, self.draw(255) as u8 + 1);
-        let (data, at) = (vec![fill; size as usize], self.draw(self.known.len() as u64) as usize);
-        let gone = Some(self.known[at]).filter(|gfid| brick.lookup_gfid(*gfid).is_err()).unwrap_or_else(Gfid::random);
+        let (data, step) = (vec![fill; size as usize], self.draw(23));
+        let of_kind = self.known[usize::from(step == 22)].clone();
+        let former = of_kind.get(self.draw(of_kind.len() as u64 + 1) as usize).copied();
+        let gone = former.filter(|gfid| brick.lookup_gfid(*gfid).is_err()).unwrap_or_else(Gfid::random);
         let healing = gfid_req(gone).map(|xdata| xdata.with(INTERNAL_FOP, Value::Int(1)));
-        let _refused_or_not = match self.draw(23) {
-            0..=2 => brick.create(parent, &name, &data.repeat(3)).map(|gfid| self.known.push(gfid)),
-            3 => brick.mkdir(parent, &name).map(|gfid| self.known.push(gfid)),
+        let _refused_or_not = match step {
+            0..=2 => brick.create(parent, &name, &data.repeat(3)).map(|gfid| self.known[0].push(gfid)),
+            3 => brick.mkdir(parent, &name).map(|gfid| self.known[1].push(gfid)),
             4 => brick.symlink(parent, &name, &other).map(drop),
             5 => brick.link(gfid, to, &other).map(drop),
             6 | 7 => brick.rename((parent, &name), (to, &other)),
