@@ -87,7 +87,7 @@ impl Stats<'_> {
     ) -> Outcome<ChangeReply> {
         let before = loc.stat()?;
         permit_setattr(ctx, loc, &before, wanted, valid)?;
-        let valid = if is_dir(&before) { without_blank_rights(wanted, valid) } else { valid };
+        let valid = if is_dir(&before) { meant_bits(wanted, valid) } else { valid };
         let has = |bit: i32| valid & bit != 0;
         let pre = self.tree.attributes().iatt_from(inode, loc, &before);
 
@@ -233,10 +233,16 @@ const fn gives_a_time(valid: i32) -> bool {
 
 /// GlusterFS's client heals a directory by a SETATTR to all subvolumes in which every bit of `valid` is set. If no lookup
 /// has shown it the subvolume that keeps the metadata, owner and mode are zeros, and would lock all users out.
-fn without_blank_rights(wanted: &Iatt, valid: i32) -> i32 {
+/// The bits for "now" are not meant either: each copy would take the time from its own clock.
+fn meant_bits(wanted: &Iatt, valid: i32) -> i32 {
+    use setattr_valid::{ATIME, ATIME_NOW, GID, MODE, MTIME, MTIME_NOW, UID};
     const EVERY_BIT: i32 = 0xff_ffff;
-    let is_blank = valid & EVERY_BIT == EVERY_BIT && (wanted.mode & 0o7777, wanted.uid, wanted.gid) == (0, 0, 0);
-    if is_blank { valid & !(setattr_valid::MODE | setattr_valid::UID | setattr_valid::GID) } else { valid }
+    if valid & EVERY_BIT != EVERY_BIT {
+        return valid;
+    }
+    let rights = if (wanted.mode & 0o7777, wanted.uid, wanted.gid) == (0, 0, 0) { MODE | UID | GID } else { 0 };
+    let times = if wanted.mtime == Timespec::default() { ATIME | MTIME } else { 0 };
+    valid & !(rights | times | ATIME_NOW | MTIME_NOW)
 }
 
 fn timestamps(wanted: &Iatt, valid: i32) -> Timestamps {
@@ -258,8 +264,15 @@ fn timestamps(wanted: &Iatt, valid: i32) -> Timestamps {
 
 #[cfg(test)]
 mod tests {
-    use super::gives_a_time;
     use super::setattr_valid::{ATIME, ATIME_NOW, MTIME, MTIME_NOW};
+    use super::{Iatt, Timespec, gives_a_time, meant_bits};
+
+    #[test]
+    fn a_heal_by_glusterfs_sets_the_times_that_it_has_and_never_the_current_one() {
+        let times = |wanted| meant_bits(&wanted, -1) & (ATIME | ATIME_NOW | MTIME | MTIME_NOW);
+        assert_eq!(times(Iatt { mtime: Timespec::new(5, 0), ..Iatt::default() }), ATIME | MTIME);
+        assert_eq!(times(Iatt::default()), 0);
+    }
 
     #[test]
     fn a_current_access_time_does_not_excuse_a_chosen_modification_time() {
