@@ -107,7 +107,7 @@ impl StoreParts {
     /// The inode's changelogs that are not zero.
     fn marks(&self, gfid: Gfid) -> Result<Vec<(String, Vec<u8>)>> {
         let read = || {
-            let (node, mut marks) = (self.tree.find(gfid)?, Vec::new());
+            let (node, mut marks) = (self.tree.find_living(gfid)?.ok_or(Errno::ENOENT)?, Vec::new());
             for name in xattr::list(node.loc())?.iter().filter(|name| name.starts_with(XATTR_AFR_PREFIX.as_bytes())) {
                 let value = xattr::get(node.loc(), name)?.filter(|value| value.iter().any(|byte| *byte != 0));
                 marks.extend(value.map(|value| (key::of_bytes(name).into_owned(), value)));
@@ -115,7 +115,7 @@ impl StoreParts {
             Ok(marks)
         };
         match read() {
-            Err(Errno::ENOENT | Errno::ESTALE) => Ok(Vec::new()),
+            Err(Errno::ENOENT) => Ok(Vec::new()),
             marks => marks,
         }
     }

@@ -53,7 +53,7 @@ impl Tree {
     }
 
     /// As [`Self::find`], but outlasts a rename. `None` if the brick lacks the inode.
-    pub(super) fn find_living(&self, gfid: Gfid) -> Result<Option<Node>> {
+    pub(crate) fn find_living(&self, gfid: Gfid) -> Result<Option<Node>> {
         for _ in 0..FIND_TRIES {
             match self.find(gfid) {
                 Err(Errno::ESTALE) => std::thread::sleep(FIND_AGAIN),
