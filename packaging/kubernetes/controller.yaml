@@ -1,4 +1,4 @@
-# Makes, expands and deletes folders. Pods that have their volumes do not depend on it.
+# Makes, copies, expands and deletes folders. Pods that have their volumes do not depend on it.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -50,6 +50,12 @@ spec:
         - name: resizer
           image: registry.k8s.io/sig-storage/csi-resizer:v1.13.2
           args: [--csi-address=/csi/csi.sock, --leader-election, --timeout=120s, --handle-volume-inuse-error=false]
+          securityContext: {privileged: true}
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+        - name: snapshotter
+          image: registry.k8s.io/sig-storage/csi-snapshotter:v8.2.0
+          args: [--csi-address=/csi/csi.sock, --leader-election, --timeout=120s]
           securityContext: {privileged: true}
           volumeMounts:
             - {name: socket, mountPath: /csi}

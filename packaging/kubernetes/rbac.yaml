@@ -1,4 +1,4 @@
-# What the provisioner and the resizer need. Mortar's own processes never call Kubernetes.
+# What the provisioner, the resizer and the snapshotter need. Mortar's own processes never call Kubernetes.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -27,6 +27,12 @@ rules:
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses, csinodes, volumeattributesclasses]
     verbs: [get, list, watch]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotclasses, volumesnapshots]
+    verbs: [get, list, watch]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotcontents, volumesnapshotcontents/status]
+    verbs: [get, list, watch, update, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -82,6 +82,7 @@ rm -r lib sbin etc/default usr/share/zsh/vendor-completions
 %doc /usr/share/doc/mortar-client
 
 %files server
+/usr/bin/glusterfind
 /usr/sbin/mortard
 /usr/sbin/glusterd
 /usr/sbin/glusterfsd

@@ -11,6 +11,7 @@ use crate::operation;
 use crate::pool::Outdated;
 use crate::quota::FillingFolder;
 use crate::rebalance::Progress;
+use crate::snapshot::{PastReport, ScheduleFailures, SnapshotSummary};
 use crate::volume::{BrickRef, VolumePhase};
 
 /// Asks for the pool's status. Any member can answer, and reports the members that it cannot reach.
@@ -129,6 +130,9 @@ pub struct VolumeSummary {
     /// The rebalance or removal of bricks that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<Job>,
+    /// `None`: it has neither snapshots nor a schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshots: Option<SnapshotSummary>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -235,6 +239,11 @@ pub struct NodeReport {
     /// The node's part of each volume's rebalance or removal of bricks.
     #[serde(default)]
     pub jobs: BTreeMap<String, Progress>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub schedule_failures: ScheduleFailures,
+    /// The volumes that this node is restoring or cloning into.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restores: Vec<String>,
 }
 
 /// Why a member is not reached.
@@ -281,6 +290,9 @@ pub struct BrickReport {
     pub accuses: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub filling: Vec<FillingFolder>,
+    /// `None`: no brick has told it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub past: Option<PastReport>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -354,6 +366,9 @@ pub struct Observed {
     /// For a brick: the fullest folders beyond their soft limits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub filling: Vec<FillingFolder>,
+    /// `None`: no brick has told it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub past: Option<PastReport>,
     /// For a heal daemon: its report on each volume.
     #[serde(default)]
     pub heals: Vec<HealReport>,

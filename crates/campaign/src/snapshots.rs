@@ -35,10 +35,10 @@ struct TakenSnapshot {
     print: Option<String>,
 }
 
-/// Whether the round's events leave the bricks in their places, as snapshots need it.
+/// Whether the round's events leave every replica set in the volume, and a program that knows snapshots on every server.
 pub(crate) fn suit(plan: &Plan) -> bool {
-    let changes_bricks = [Mark::AddsCopy, Mark::NeedsTwoSets, Mark::NeedsOlder].into_iter().any(|mark| plan.has(mark));
-    !changes_bricks && plan.blows.iter().all(|blow| blow.event.harm != Harm::Disk)
+    let loses_only_copy = plan.setup.layout.copies() == 1 && plan.blows.iter().any(|it| it.event.harm == Harm::Disk);
+    !loses_only_copy && ![Mark::NeedsTwoSets, Mark::NeedsOlder].into_iter().any(|mark| plan.has(mark))
 }
 
 impl<'a> Album<'a> {
@@ -71,9 +71,11 @@ impl<'a> Album<'a> {
         }
     }
 
-    /// Reads every snapshot from each copy, and again while they are deleted one by one.
+    /// Waits until every brick holds every snapshot. Reads each from each copy, and again while they are deleted one by one.
     pub(crate) fn judge(mut self, has_lost_power: bool) -> Result<()> {
         self.taken.iter_mut().for_each(|snapshot| snapshot.has_marker &= !has_lost_power);
+        let is_held = "! mortar snapshot status | tail -n +2 | grep -v 'yes$'";
+        insist(self.cluster.settings.patience(), || self.cluster.admin(is_held)).context("a brick lacks a snapshot")?;
         for copy in 0..self.cluster.setup.layout.copies().min(2) {
             (0..self.taken.len()).try_for_each(|at| self.check(at, copy))?;
         }

@@ -20,7 +20,7 @@ use crate::profile::{Parts, TopBy};
 use crate::snapshot::SnapshotCommand;
 
 use words::command_of;
-pub(crate) use words::{named_brick, unserved};
+pub(crate) use words::named_brick;
 
 /// A command for the daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -351,9 +351,7 @@ mod tests {
 
     #[test]
     fn commands_that_are_not_served_say_so_and_what_to_do() {
-        for line in
-            ["volume bitrot v enable", "volume geo-replication", "snapshot clone c s", "volume barrier v enable"]
-        {
+        for line in ["volume bitrot v enable", "volume geo-replication", "volume barrier v enable"] {
             let Err(Misuse::Usage { why, .. }) = check(line) else { panic!("{line}") };
             assert!(why.contains("does not serve it. Instead: "), "{why}");
         }

@@ -13,7 +13,7 @@ use mortar_api::pool::{PoolVersions, ReplacedNode, Save, Saved, Versions};
 use mortar_api::profile::{BrickProfile, BrickTop, Profile, Top};
 use mortar_api::quota::{LimitList, Sizes};
 use mortar_api::rebalance::{self, Started};
-use mortar_api::snapshot::SnapshotList;
+use mortar_api::snapshot::{ChangeList, CopiedSnapshot, SnapshotList, SnapshotSettings};
 use mortar_api::status::{GetPoolStatus, PoolStatus};
 use mortar_api::volume::{
     Changed, Delete, Get, GetSpec, GetVolumeStatus, Info, Names, OptionHelp, OptionValue, Reset, Set, Start, Stop,
@@ -24,7 +24,6 @@ use crate::Command;
 use crate::client::{CallError, Client};
 use crate::command::StatusView;
 use crate::growth::Growth;
-use crate::snapshot::SnapshotCommand;
 
 /// What the daemon answered, by shape.
 #[derive(Clone, Debug, serde::Serialize)]
@@ -56,6 +55,9 @@ pub enum Answer {
     Limits(LimitList),
     Sizes(Sizes),
     Snapshots(SnapshotList),
+    SnapshotSettings(SnapshotSettings),
+    Copied(Box<CopiedSnapshot>),
+    Changes(ChangeList),
     Clients(ClientList),
     Invited(Invited),
     /// By volume.
@@ -75,6 +77,7 @@ impl Answer {
             Self::Limits(list) => &list.warnings,
             Self::Sizes(sizes) => &sizes.warnings,
             Self::Snapshots(list) => &list.warnings,
+            Self::Copied(copied) => &copied.warnings,
             Self::Members(members) => &members.notes,
             _ => &[],
         }
@@ -148,14 +151,7 @@ pub async fn execute(client: &Client, command: &Command) -> Result<Answer, CallE
         Command::ChangeQuota(change) => Answer::Changed(client.call(&change).await?),
         Command::ListLimits(list) => Answer::Limits(client.call(&list).await?),
         Command::Du(sizes) => Answer::Sizes(client.call(&sizes).await?),
-        Command::Snapshot(command) => Answer::Snapshots(match command {
-            SnapshotCommand::Create(create) => client.call(&create).await?,
-            SnapshotCommand::List(list) | SnapshotCommand::Info(list) | SnapshotCommand::Status(list) => {
-                client.call(&list).await?
-            }
-            SnapshotCommand::Activate(activate) => client.call(&activate).await?,
-            SnapshotCommand::Delete(delete) => client.call(&delete).await?,
-        }),
+        Command::Snapshot(command) => crate::snapshot::execute(client, command).await?,
         // For `mortar top` this is only the first request; `crate::top` does the rest.
         Command::PoolStatus | Command::PoolTop { .. } => Answer::Pool(Box::new(client.call(&GetPoolStatus {}).await?)),
         Command::HealInfo { name, .. } | Command::HealCount { name, .. } => {

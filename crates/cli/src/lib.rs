@@ -13,6 +13,7 @@ pub mod documents;
 pub mod execute;
 pub mod face;
 pub mod globals;
+pub mod glusterfind;
 pub mod grammar;
 pub mod growth;
 pub mod plan;

@@ -166,8 +166,8 @@ fn instead_of_command(face: Face, instead: Instead, words: &[String]) -> Next {
 /// Moves the cursor to the top and clears the screen.
 pub(crate) const CLEAR: &str = "\x1b[H\x1b[2J";
 
-/// The minimum timeout of `volume verify`, which reads the whole volume.
-const VERIFY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(7 * 24 * 3600);
+/// The minimum timeout of a command that may read the whole volume.
+pub(crate) const LONG_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(7 * 24 * 3600);
 
 async fn perform(face: Face, globals: &Globals, command: &Command) -> Output {
     if matches!(command, Command::Access(_)) && globals.format == Format::Xml {
@@ -184,7 +184,8 @@ async fn perform(face: Face, globals: &Globals, command: &Command) -> Output {
         }
     }
     let timeout = match command {
-        Command::VolumeVerify { .. } => globals.timeout.max(VERIFY_TIMEOUT),
+        Command::VolumeVerify { .. } => globals.timeout.max(LONG_TIMEOUT),
+        Command::Snapshot(command) if command.is_long() => globals.timeout.max(LONG_TIMEOUT),
         _ => globals.timeout,
     };
     let client = Client::new(&globals.socket, timeout).answered_by(globals.member.clone());

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 pub use contact::Contact;
 use trust::ServerTrust;
 
-const NO_SNAPSHOT: &str = ". A snapshot must be activated, and is mounted whole, as /snaps/SNAPSHOT/VOLUME";
+const NO_SNAPSHOT: &str = ". A snapshot must be activated, and is mounted as /snaps/SNAPSHOT/VOLUME";
 
 /// The GETSPEC flag that asks for the list of other volfile servers (`glusterfsd-mgmt.c: glusterfs_volfile_fetch_one`).
 const WANT_SERVERS: u32 = 1;

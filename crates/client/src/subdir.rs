@@ -59,7 +59,12 @@ impl MountedDir {
         self.views.send_modify(|views| _ = views.get_mut(brick).map(Option::get_or_insert_default));
     }
 
-    pub(crate) fn gfid(&self) -> Option<Gfid> {
+    /// One whose directory was chosen elsewhere.
+    pub fn chosen(gfid: Option<Gfid>) -> Self {
+        Self { gfid: gfid.map_or_else(OnceLock::new, OnceLock::from), ..Self::default() }
+    }
+
+    pub fn gfid(&self) -> Option<Gfid> {
         self.gfid.get().copied()
     }
 

@@ -36,7 +36,21 @@ pub(crate) enum Error {
     Exceeds(Unsupported),
     #[error("there is no volume {0:?}")]
     NoVolume(String),
-    #[error("{0} was not made by the driver, which neither deletes nor expands it; use the reclaim policy Retain")]
+    #[error("there is no snapshot {0:?}")]
+    NoSnapshot(String),
+    #[error("the pool refuses the snapshot: {0}")]
+    SnapshotRefused(String),
+    #[error("cannot ask the pool about snapshots: {0}; see `mortar status`")]
+    Snapshots(GetspecError),
+    #[error("{id} is being filled, and has {bytes} bytes so far; try again")]
+    Filling { id: String, bytes: u64 },
+    #[error("{id} cannot be filled: {why}")]
+    NotFilled { id: String, why: String },
+    #[error("a claim of {size} bytes is smaller than its source of {source_size}; ask for more")]
+    BelowSource { size: u64, source_size: u64 },
+    #[error(
+        "{0} was not made by the driver, which neither deletes, expands nor copies it; use the reclaim policy Retain"
+    )]
     NotOwn(String),
     #[error("this controller does not serve the volume {0}; add it to --volumes")]
     NotServed(String),
@@ -101,11 +115,13 @@ impl Error {
             | Self::Parameter { .. }
             | Self::Unsupported(_)
             | Self::NotOwn(_) => Code::InvalidArgument,
-            Self::NoVolume(_) | Self::NotThere { .. } | Self::NothingToMount { .. } => Code::NotFound,
+            Self::NoVolume(_) | Self::NoSnapshot(_) | Self::NotThere { .. } | Self::NothingToMount { .. } => {
+                Code::NotFound
+            }
             Self::Differs { .. } | Self::Occupied(_) => Code::AlreadyExists,
             Self::NoRoom { .. } | Self::NoCopy(_) => Code::ResourceExhausted,
-            Self::TooLarge { .. } | Self::Shrinks { .. } => Code::OutOfRange,
-            Self::Token(_) | Self::Pending(_) => Code::Aborted,
+            Self::TooLarge { .. } | Self::Shrinks { .. } | Self::BelowSource { .. } => Code::OutOfRange,
+            Self::Token(_) | Self::Pending(_) | Self::Filling { .. } => Code::Aborted,
             Self::Exceeds(_)
             | Self::NotServed(_)
             | Self::NotStaged { .. }
@@ -113,6 +129,7 @@ impl Error {
             | Self::NoDirectory(_)
             | Self::InUse(_)
             | Self::Record { .. } => Code::FailedPrecondition,
+            Self::SnapshotRefused(_) | Self::Snapshots(_) | Self::NotFilled { .. } => Code::Unavailable,
             Self::MountFailed { .. } | Self::Ending | Self::Limit(_) | Self::Getspec(_) => Code::Unavailable,
             Self::Keeper(status) => status.code,
             Self::Volfile(_) => Code::Internal,

@@ -14,6 +14,7 @@ mod prepare;
 mod quickstart;
 mod roles;
 mod runtime;
+mod snapshots;
 mod switch;
 mod systemd;
 
@@ -39,6 +40,7 @@ fn main() -> ExitCode {
     }
     match name.as_str() {
         "gluster" => roles::command_line(Face::Gluster, words),
+        "glusterfind" => roles::glusterfind(words),
         "glusterd" => roles::glusterd(&words),
         "mortard" => {
             let words = std::iter::once("daemon".to_owned()).chain(words).collect();

@@ -18,7 +18,7 @@ use mortar_mount::options::Options;
 use mortar_mount::unmount::Unmount;
 use mortar_mount::{glusterfs_args, helper};
 
-use crate::{csi, daemon, doctor, folders, glusterd_args, mounts, prepare, quickstart, runtime, switch};
+use crate::{csi, daemon, doctor, folders, glusterd_args, mounts, prepare, quickstart, runtime, snapshots, switch};
 
 fn finish(output: &Output) -> ExitCode {
     print(output);
@@ -52,6 +52,11 @@ pub(crate) fn command_line(face: Face, words: Vec<String>) -> ExitCode {
 fn version(source: Option<&str>) -> String {
     let source = source.map(|source| format!(" (source {source})")).unwrap_or_default();
     format!("mortar {}{source}\n", env!("CARGO_PKG_VERSION"))
+}
+
+/// `glusterfind …`.
+pub(crate) fn glusterfind(words: Vec<String>) -> ExitCode {
+    ask_around("glusterfind", async { Ok(mortar_cli::glusterfind::run(words).await) })
 }
 
 /// `glusterd …`: GlusterFS's options, our daemon.
@@ -152,6 +157,7 @@ fn brick(words: &Brick) -> ExitCode {
         node_uuid: Some(words.node_uuid),
         set: lead(words),
         folders: folders::source(words),
+        snapshots: snapshots::source(words),
         ..mortar_brick::run::Options::new(&words.volfile)
     };
     match mortar_brick::run::run(&options) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mortar_api::Error;
+use mortar_api::{Error, ErrorKind};
 use mortar_client::{BrickClient, ConnectionState};
 use mortar_logic::pool::Volume;
 use mortar_volume::graph::{Graph, GraphOptions};
@@ -18,6 +18,19 @@ use crate::volgen::{self, Trust};
 pub(crate) fn as_client(node: &Node, volume: &Volume) -> Result<Graph, Error> {
     let volfile = with_keys(node, volume, &volgen::client(volume, Trust::Trusted))?;
     graph(node.options.port, &volfile, GraphOptions::new("mortard", volume.name.clone()))
+}
+
+/// Connects with a volfile of this volume, and waits until the graph serves.
+///
+/// # Errors
+/// Too few bricks answer.
+pub(crate) async fn serving(node: &Node, volume: &Volume, volfile: &str, process_name: &str) -> Result<Graph, Error> {
+    const UP_WITHIN: Duration = Duration::from_secs(10);
+    let options = GraphOptions::new(process_name, volume.name.clone());
+    let graph = graph(node.options.port, &with_keys(node, volume, volfile)?, options)?;
+    let unreachable = |why| Error::new(ErrorKind::Unreachable, format!("Volume {} does not serve: {why}", volume.name));
+    graph.wait_up(UP_WITHIN).await.map_err(unreachable)?;
+    Ok(graph)
 }
 
 /// A volfile with the keys that a process of this node needs for a secured volume.

@@ -7,10 +7,11 @@ use std::path::Path;
 /// Crates without I/O.
 const PURE: [&str; 4] = ["types", "wire", "logic", "api"];
 /// The external crates that crates without I/O may depend on.
-const PURE_DEPENDENCIES: [&str; 10] = [
+const PURE_DEPENDENCIES: [&str; 11] = [
     "async-trait",
     "bytes",
     "parking_lot",
+    "postcard",
     "regex",
     "serde",
     "serde_json",

@@ -51,12 +51,18 @@ pub fn start(host: &Host, spool: &str, users: &str) -> Result<()> {
     host.ok(&format!(
         "set -e; chown cyrus:mail {spool}; chmod 750 {spool}
          rm -rf /run/imap; mkdir -p /run/imap/{{config,proc,lock,sieve}}; cd /run/imap
-         echo '{IMAPD_CONF}partition-default: {spool}' >imapd.conf; echo '{CYRUS_CONF}' >cyrus.conf; chown -R cyrus:mail .
-         /usr/sbin/cyrmaster -d -C /run/imap/imapd.conf -M /run/imap/cyrus.conf -p /run/imap/master.pid"
+         echo '{IMAPD_CONF}partition-default: {spool}' >imapd.conf; echo '{CYRUS_CONF}' >cyrus.conf; chown -R cyrus:mail ."
     ))?;
+    start_again(host)?;
+    host.ok(&format!("python3 -c \"{MAKE_USERS}\" {users}")).map(drop)
+}
+
+/// Starts the Cyrus that [`start`] has set up.
+pub fn start_again(host: &Host) -> Result<()> {
+    host.ok("/usr/sbin/cyrmaster -d -C /run/imap/imapd.conf -M /run/imap/cyrus.conf -p /run/imap/master.pid")?;
     let up = wait::until(LIMIT, || host.ok(&format!("test -S {LMTP} && exec 3<>/dev/tcp/127.0.0.1/143")).is_ok());
     ensure!(up, "Cyrus does not come up");
-    host.ok(&format!("python3 -c \"{MAKE_USERS}\" {users}")).map(drop)
+    Ok(())
 }
 
 pub fn stop(host: &Host) -> Result<()> {

@@ -65,11 +65,12 @@ impl Options {
 pub const LINE_SECONDS_MAX: &str = "120";
 
 /// The names that the binary answers to.
-const NAMES: [&str; 12] = [
+const NAMES: [&str; 13] = [
     "mortar",
     "mortard",
     "gluster",
     "glusterd",
+    "glusterfind",
     "glusterfs",
     "glusterfsd",
     "mount.glusterfs",

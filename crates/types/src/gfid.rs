@@ -6,7 +6,7 @@ use std::str::FromStr;
 /// 16 raw bytes, printed as lower-case RFC 4122 text. On disk in the xattr `trusted.gfid`, on the wire as fixed opaque.
 ///
 /// The all-zero gfid means "none" (GlusterFS `gf_uuid_is_null`).
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, serde::Serialize, serde::Deserialize)]
 pub struct Gfid(pub [u8; 16]);
 
 impl Gfid {

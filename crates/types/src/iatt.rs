@@ -6,7 +6,7 @@ use crate::Gfid;
 pub const S_IFMT: u32 = 0o170_000;
 
 /// Seconds and nanoseconds since the epoch; `nsec` is below 1 000 000 000 in anything Mortar makes.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Timespec {
     pub sec: i64,
     pub nsec: u32,

@@ -123,6 +123,9 @@ pub const MOUNT: &str = "mortar.mount";
 pub const IPC_ACCOUNTS: i32 = 0x6d6f_0010;
 /// IPC's `op` by which a healer asks for the last changes of a [`MOUNT`]. [`ANSWERS`] holds `mortar_logic`'s `ChangedInode`s.
 pub const IPC_LAST_CHANGES: i32 = 0x6d6f_0011;
+/// A process of the pool asks the view of a snapshot what has changed since. Question and answer are in [`PAST`].
+pub const IPC_PAST: i32 = 0x6d6f_0012;
+pub const PAST: &str = "mortar.past";
 /// IPC's `op` by which a client passes [`crate::Upcall::Silent`] on to all bricks, and the key of the process's id.
 pub const IPC_SILENT: i32 = 0x6d6f_0007;
 pub const SILENT: &str = "mortar.silent";
@@ -349,6 +352,13 @@ pub const XATTR_SHARD_BLOCK_SIZE: &str = "trusted.glusterfs.shard.block-size";
 pub const XATTR_SHARD_FILE_SIZE: &str = "trusted.glusterfs.shard.file-size";
 /// The name of the entrylk on the base of a sharded file whose holder may change the size, or move the base.
 pub const SHARD_SIZE_LOCK: &str = "size";
+/// The name under which bricks keep a client's [`XATTR_SELINUX`] (`features/selinux`). Under its own name it would be the
+/// label by which the brick's host decides who may touch the file.
+pub const XATTR_SELINUX_KEPT: &str = "trusted.glusterfs.selinux";
+pub const XATTR_SELINUX: &str = "security.selinux";
+/// Names of xattrs that belong to bricks and layers, and not to applications.
+pub const XATTR_HIDDEN_PREFIXES: [&str; 6] =
+    ["glusterfs.", "trusted.glusterfs.", "trusted.gfid", "trusted.afr.", "trusted.mortar.", "trusted.pgfid."];
 pub const XATTR_ACL_ACCESS: &str = "system.posix_acl_access";
 pub const XATTR_ACL_DEFAULT: &str = "system.posix_acl_default";
 

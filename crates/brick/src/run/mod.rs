@@ -66,6 +66,7 @@ pub struct Options {
     /// Makes the replica set that the brick belongs to, for [`Brick::lead`]. Called in the brick's runtime.
     pub set: Option<MakeSet>,
     pub folders: Option<Arc<dyn crate::server::FolderSource>>,
+    pub snapshots: Option<Arc<dyn crate::server::SnapshotSource>>,
 }
 
 /// See [`Options::set`].
@@ -91,6 +92,7 @@ impl Options {
             node_uuid: None,
             set: None,
             folders: None,
+            snapshots: None,
         }
     }
 }
@@ -199,6 +201,9 @@ async fn serve(options: &Options, mut brick_options: BrickOptions, control: &Han
     }
     if let Some(source) = &options.folders {
         running.brick.fetch_folders_from(Arc::clone(source));
+    }
+    if let Some(source) = &options.snapshots {
+        running.brick.reach_snapshots_by(Arc::clone(source));
     }
     let address = SocketAddr::new(options.listen, options.port);
     let listener = Listener::bind_tcp(address).map_err(|source| RunError::Listen { address, source })?;

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mortar_api::snapshot::{CutReport, CutStep, SnapshotAnswer, SnapshotQuestion};
+use mortar_api::snapshot::{CutReport, CutStep, SnapshotAnswer};
 use mortar_logic::snapshot::PAUSE_MAX;
 use mortar_types::{ClientId, Errno, Gfid};
 use parking_lot::Mutex;
@@ -31,19 +31,8 @@ pub(super) struct Cuts {
 }
 
 impl Brick {
-    /// Answers the node's daemon. Must run in the runtime that serves clients.
-    ///
-    /// # Errors
-    /// ETIMEDOUT: the brick has given the cut up. Or what the file system says.
-    pub async fn answer(self: Arc<Self>, question: SnapshotQuestion) -> Result<SnapshotAnswer, Errno> {
-        let (number, step) = match question {
-            SnapshotQuestion::Cut { number, step } => (number, step),
-            SnapshotQuestion::Holdings => return Ok(SnapshotAnswer::Holdings(self.stack.store.holdings())),
-            SnapshotQuestion::Abandon { number } => {
-                self.stack.store.abandon_snapshot(number);
-                return Ok(SnapshotAnswer::Done);
-            }
-        };
+    /// ETIMEDOUT: the brick has given the cut up.
+    pub(super) async fn step_of_cut(self: Arc<Self>, number: u64, step: CutStep) -> Result<SnapshotAnswer, Errno> {
         if step == CutStep::Flush {
             let (sender, steps) = mpsc::channel(1);
             // An earlier cut ends with its channel.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mortar_api::access::{Rights, SquashedUsers};
 use mortar_logic::guard::{Guard, NOT_LET_IN, Visitor};
-use mortar_logic::snapshot::{split_view_name, view_id};
+use mortar_logic::snapshot::{RESTORER, SNAPD_SUFFIX, split_view_name, view_id};
 use mortar_rpc::server::{Connection, Peer};
 use mortar_types::fop::Getxattr;
 use mortar_types::keys::{
@@ -21,6 +21,7 @@ use super::limits::Limits;
 use super::subdir::{Root, WantedFolder};
 use crate::auth::{Claim, Origin, Resolved, Rules, Verdict};
 use crate::options::ServerOptions;
+use crate::store::ViewRights;
 
 /// The most time for resolving addresses, because the client waits.
 const RESOLVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
@@ -32,7 +33,7 @@ pub(super) const VALUE_BYTES_MAX: usize = 4096;
 #[derive(Clone)]
 pub(super) struct AdmittedClient {
     pub(super) root: Root,
-    /// The snapshot that the client reads instead of the brick.
+    /// The snapshot that the client reads instead of the brick, or all that lies below `.snaps`.
     pub(super) view: Option<Arc<dyn Fops>>,
     /// See [`PAUSES`].
     pub(super) pauses: bool,
@@ -178,6 +179,7 @@ async fn admit(
     let process_uuid = text("process-uuid").ok_or_else(|| Refusal::new(Errno::EINVAL, "UUID not specified"))?;
     // GlusterFS's brick reports a wrong brick name only after the other checks, and compares no volume-id in that case.
     let (wanted, snapshot) = split_view_name(wanted);
+    let (wanted, is_snapd) = wanted.strip_suffix(SNAPD_SUFFIX).map_or((wanted, false), |brick| (brick, true));
     let is_ours = wanted == brick.name;
     if is_ours {
         let volume_id = snapshot.map_or(brick.volume_id, |number| view_id(brick.volume_id, number));
@@ -201,15 +203,17 @@ async fn admit(
     };
     let rules = brick.options();
     let mut admission = judge(brick, &rules, connection, &identity, &process_uuid).await?;
-    let view = snapshot.map(|number| find_view(brick, number, &folder, &admission.rights)).transpose()?;
+    let process_name = text("process-name").unwrap_or_else(|| "unknown".to_owned());
+    let is_of_pool = admission.trusted && super::session::is_of_pool(&process_name);
     describe_brick(brick, reply);
-    let (root, path) = match view {
-        Some(_) => (Root::WHOLE, folder.path.clone()),
-        None => {
-            describe_tree(brick, &folder, reply).await;
-            find_root(brick, connection.id(), &folder).await?
+    if snapshot.is_none() && !is_snapd {
+        if brick.stack.store.is_closed() && !(is_of_pool || admission.trusted && process_name == RESTORER) {
+            // GlusterFS's clients would end after EACCES.
+            return Err(Refusal::new(Errno::EAGAIN, "The volume is stopped, and a snapshot is being restored"));
         }
-    };
+        describe_tree(brick, &folder, reply).await;
+    }
+    let (mut root, path) = find_root(brick, connection.id(), &folder).await?;
     if path != folder.path {
         // Rights go by paths, and a client may name any gfid.
         identity.subdir = path;
@@ -218,6 +222,14 @@ async fn admit(
     let Admission { knows_password, trusted, rights } = admission;
     if !root.is_whole() {
         reply.set(ROOT_GFID, Value::str(root.gfid().to_string()));
+    }
+    let mut view = snapshot.map(|number| find_view(brick, number, root, &rights, is_of_pool)).transpose()?;
+    if is_snapd {
+        // Its own connections are those of the pool, which no brick would hold to a folder.
+        let source = brick.snapshots.get().filter(|_| rights.folder.is_none());
+        let source = source.ok_or_else(|| Refusal::new(Errno::ENOENT, "This host gets no .snaps"))?;
+        let gfid = Some(std::mem::replace(&mut root, Root::WHOLE).gfid()).filter(|gfid| !gfid.is_root());
+        view = Some(source.snapd(WantedFolder { path: identity.subdir.clone(), gfid }));
     }
     Ok(AdmittedClient {
         root,
@@ -232,7 +244,7 @@ async fn admit(
         rights,
         knows_password,
         op_version: params.get_u64("opversion").and_then(|version| version.try_into().ok()).unwrap_or(0),
-        process_name: text("process-name").unwrap_or_else(|| "unknown".to_owned()),
+        process_name,
         process_uuid,
         identity,
     })
@@ -316,12 +328,16 @@ async fn describe_tree(brick: &Brick, folder: &WantedFolder, reply: &mut Dict) {
     }
 }
 
-/// The checks of folders and of squashed users go by the tree as it is now, so such clients get no view.
-fn find_view(brick: &Brick, number: u64, folder: &WantedFolder, rights: &Rights) -> Result<Arc<dyn Fops>, Refusal> {
-    if folder.path != "/" || rights.folder.is_some() || rights.squash != SquashedUsers::None {
-        return Err(Refusal::new(Errno::EACCES, "A snapshot is mounted whole, by a host that is not squashed"));
-    }
-    brick.stack.store.view(number).ok_or_else(|| Refusal::new(Errno::ENOENT, "The brick does not serve this snapshot"))
+fn find_view(
+    brick: &Brick,
+    number: u64,
+    root: Root,
+    rights: &Rights,
+    is_of_pool: bool,
+) -> Result<Arc<dyn Fops>, Refusal> {
+    let (folder, is_squashed) = (rights.folder.as_ref().map(|_| root.gfid()), rights.squash != SquashedUsers::None);
+    let view = brick.stack.store.view(number, ViewRights { is_of_pool, folder, is_squashed });
+    view.ok_or_else(|| Refusal::new(Errno::ENOENT, "The brick does not serve this snapshot"))
 }
 
 fn check_volume_id(own: Gfid, params: &Dict) -> Result<(), Refusal> {

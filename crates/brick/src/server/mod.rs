@@ -12,6 +12,7 @@
 //! limits           holds a client to its rights
 //! moves            the files that a mover has not yet handed over
 //! cut              the brick's part in taking a snapshot
+//! snapshots        what the daemon asks about snapshots; their heals
 //! outdated         accuses the copies that a client has not heard of
 //! subdir           mounts of one directory of the volume
 //! sequence, lead   requests that carry other requests; changes that this brick makes on all copies
@@ -36,6 +37,7 @@ mod refusals;
 mod sequence;
 mod session;
 mod sink;
+mod snapshots;
 mod subdir;
 
 use std::collections::{BTreeSet, HashMap};
@@ -68,6 +70,7 @@ use limits::Limits;
 use refusals::Refusals;
 pub use sequence::perform_all;
 use session::ClientSession;
+pub use snapshots::SnapshotSource;
 pub use subdir::{FolderSource, Root, WantedFolder};
 
 /// The layers below the server. `top` is what fops are given to; the others also need to know of clients.
@@ -112,6 +115,8 @@ pub struct Brick {
     /// See [`mortar_types::keys::LEAD`].
     lead_role: OnceLock<LeadRole>,
     folders: OnceLock<Arc<dyn FolderSource>>,
+    snapshots: OnceLock<Arc<dyn SnapshotSource>>,
+    healing: snapshots::RunningHeal,
     stack: Stack,
     options: RwLock<Arc<ServerOptions>>,
     sessions: Mutex<HashMap<ClientId, Arc<ClientSession>>>,
@@ -144,6 +149,8 @@ impl Brick {
             place: OnceLock::new(),
             lead_role: OnceLock::new(),
             folders: OnceLock::new(),
+            snapshots: OnceLock::new(),
+            healing: Default::default(),
             stack,
             options: RwLock::new(Arc::new(options)),
             sessions: Mutex::new(HashMap::new()),
@@ -174,6 +181,11 @@ impl Brick {
     /// To be called before the first client connects.
     pub fn fetch_folders_from(&self, source: Arc<dyn FolderSource>) {
         self.folders.get_or_init(|| source);
+    }
+
+    /// To be called before the first client connects.
+    pub fn reach_snapshots_by(&self, source: Arc<dyn SnapshotSource>) {
+        self.snapshots.get_or_init(|| source);
     }
 
     /// Takes changed options. Clients that the new rules refuse, or give other rights, are disconnected. With
@@ -228,6 +240,7 @@ impl Brick {
             refused: self.refusals.recent(),
             held_up_ms: u64::try_from(held_up.as_millis()).unwrap_or(u64::MAX),
             filling: self.stack.store.filling_folders(),
+            past: Some(self.stack.store.past_report()),
             ..Observed::default()
         }
     }

@@ -50,6 +50,7 @@ pub use crate::tree::modes::ModeRule;
 pub use crate::tree::options::{HealthFailure, OnHealthFailure, OpenError, Reserve, StoreOptions};
 pub(crate) use fops::below::Whereabouts;
 pub use opening::{initialise, needs_replay};
+pub use view::ViewRights;
 
 /// Reads and writes up to this size are done where the request came in: the page cache takes them faster than a thread could
 /// be woken.

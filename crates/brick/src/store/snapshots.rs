@@ -1,32 +1,77 @@
-//! What the store does for a snapshot: it holds changes back, begins an epoch, and serves views.
+//! What the store does for a snapshot: it holds changes back, begins an epoch, serves views, and heals its past.
 
 use std::collections::BTreeSet;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
-use mortar_api::snapshot::Holdings;
+use mortar_api::snapshot::{Holdings, PastReport};
+use mortar_logic::snapshot::past::{self, PastQuestion};
 use mortar_sys::{Result, dirents, xattr};
 use mortar_types::keys::{XATTR_AFR_DIRTY, XATTR_AFR_PREFIX};
 use mortar_types::{Errno, Fops, Gfid, key};
 
 use super::brick::StoreParts;
-use super::view::View;
+use super::view::{View, ViewRights};
 use super::{AtRest, Store};
 use crate::tree::fds::VirtualDir;
 use crate::tree::handle_path::parse_gfid;
-use crate::tree::past::merge_deleted;
+use crate::tree::past::{heal, measure, measured_bytes, merge_deleted};
 
 impl Store {
-    /// A snapshot as a layer; `None` unless the brick holds it and it is active.
-    pub fn view(&self, number: u64) -> Option<Arc<dyn Fops>> {
-        let view = View { brick: Arc::clone(&self.brick), number, listings: Arc::default() };
-        self.holdings().active.contains(&number).then(|| Arc::new(view) as _)
+    /// A snapshot as a layer; `None` unless the brick holds it, and it is active or the rights are the pool's.
+    pub fn view(&self, number: u64, rights: ViewRights) -> Option<Arc<dyn Fops>> {
+        let view = View { brick: Arc::clone(&self.brick), number, rights, memory: Arc::default() };
+        let Holdings { held, active, .. } = self.holdings();
+        if rights.is_of_pool { held } else { active }.contains(&number).then(|| Arc::new(view) as _)
     }
 
     pub fn holdings(&self) -> Holdings {
         let (held, settings) = (self.brick.tree.past.held(), self.brick.tree.settings.get());
         let active = held.iter().copied().filter(|number| settings.snapshots.is_active(*number)).collect();
-        Holdings { held: held.into_iter().collect(), active, pid: std::process::id() }
+        let is_calm = self.pending_count() == 0 && !self.is_being_filled();
+        Holdings { held: held.into_iter().collect(), active, pid: std::process::id(), is_calm, frees: Vec::new() }
+    }
+
+    /// See [`Holdings::frees`].
+    ///
+    /// # Errors
+    /// What the file system says.
+    pub async fn measure_snapshots(&self) -> Result<Vec<(u64, u64)>> {
+        let tree = Arc::clone(&self.brick.tree);
+        tokio::task::spawn_blocking(move || measure(&tree)).await.unwrap_or(Err(Errno::EIO))
+    }
+
+    pub(crate) fn past_report(&self) -> PastReport {
+        PastReport { held: self.holdings().held, bytes: measured_bytes(&self.brick.tree) }
+    }
+
+    /// See [`mortar_logic::snapshot::SnapshotTerms::is_closed`].
+    pub(crate) fn is_closed(&self) -> bool {
+        self.brick.tree.settings.get().snapshots.is_closed
+    }
+
+    /// Copies a snapshot from `source`, which is another brick's view of it. Both bricks hold the later snapshot `until`.
+    /// Only one such heal may run at a time.
+    ///
+    /// # Errors
+    /// EAGAIN: a snapshot was deleted meanwhile. Or what the source or the file system says.
+    pub async fn heal_snapshot(&self, number: u64, until: u64, source: Arc<dyn Fops>) -> Result<()> {
+        let (tree, (asking, mut questions)) = (Arc::clone(&self.brick.tree), tokio::sync::mpsc::channel(1));
+        // The thread ends at its next question if this future is dropped.
+        let healing = tokio::task::spawn_blocking(move || {
+            heal(&tree, number, until, &mut |question: PastQuestion| {
+                let (answering, answer) = tokio::sync::oneshot::channel();
+                asking.blocking_send((question, answering)).map_err(|_| Errno::ECANCELED)?;
+                answer.blocking_recv().unwrap_or(Err(Errno::ECANCELED))
+            })
+        });
+        while let Some((question, answering)) = questions.recv().await {
+            drop(answering.send(past::ask(&*source, &question).await.map(Vec::from)));
+        }
+        let healed = healing.await.unwrap_or(Err(Errno::EIO));
+        // The pool may have deleted it meanwhile.
+        self.brick.follow_snapshots();
+        healed
     }
 
     /// Waits for the changes under way, and holds new ones back until the result is dropped.

@@ -9,13 +9,15 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use mortar_logic::protection::Protection;
+use mortar_logic::recent::RecentMap;
+use mortar_logic::snapshot::past::decode;
 use mortar_logic::wildcard::wildcard;
 use mortar_sys::Result;
 use mortar_types::fop::{
     AckReply, ChangeReply, DictReply, Dirent, DirentPlus, LkReply, LockCmd, LockType, Lookup, LookupReply, OpenReply,
     Read, ReadReply, ReaddirReply, ReaddirpReply, ReadlinkReply, Seek, SeekReply, SeekWhat, StatReply, Statfs,
 };
-use mortar_types::keys::{LINK_COUNT, LIST_XATTR, PARKING_PREFIX, XATTR_ACL_ACCESS, XATTR_ACL_DEFAULT};
+use mortar_types::keys::{IPC_PAST, LINK_COUNT, LIST_XATTR, PARKING_PREFIX, PAST, XATTR_ACL_ACCESS, XATTR_ACL_DEFAULT};
 use mortar_types::{
     Context, Dict, EntryName, Errno, Fd, Fops, Gfid, Iatt, InvalidName, Outcome, Reply, Request, Value, key,
 };
@@ -27,20 +29,42 @@ use super::fops::readdir::{ENTRY_PLUS_BYTES, REPLY_BYTES_MAX};
 use super::fops::xattrs::kept_name;
 use crate::tree::acl_text;
 use crate::tree::handle_path::HIDDEN_DIR;
-use crate::tree::past::{InodeRecord, Moment};
+use crate::tree::past::{InodeRecord, LinkFinder, Moment, Teller};
 use crate::tree::permission::{Ownership, Want, permit_by};
+use crate::tree::resolve::DEPTH_MAX;
 
 /// The most directories whose names a view keeps for the next part of a listing.
 const LISTINGS_MAX: usize = 16;
 
 type Names = Arc<[Bytes]>;
 
+/// What a client may do with a view, beside what each inode permits.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct ViewRights {
+    /// It may read a snapshot that is not active.
+    pub is_of_pool: bool,
+    /// It may reach only what was in this directory.
+    pub folder: Option<Gfid>,
+    /// It is not trusted to open what it reads.
+    pub is_squashed: bool,
+}
+
 /// One client's view.
 #[derive(Clone)]
 pub(super) struct View {
     pub(super) brick: Arc<StoreParts>,
     pub(super) number: u64,
-    pub(super) listings: Arc<Mutex<VecDeque<(Gfid, Names)>>>,
+    pub(super) rights: ViewRights,
+    pub(super) memory: Arc<ViewMemory>,
+}
+
+#[derive(Default)]
+pub(super) struct ViewMemory {
+    listings: Mutex<VecDeque<(Gfid, Names)>>,
+    teller: Mutex<Teller>,
+    links: Mutex<LinkFinder>,
+    /// Inodes that were found to be in [`ViewRights::folder`].
+    inside: RecentMap<Gfid, (), 65_536>,
 }
 
 #[async_trait]
@@ -73,11 +97,12 @@ impl View {
         if matches!(request, R::Release(_) | R::Releasedir(_) | R::Flush(_)) {
             return Ok(done());
         }
-        if !self.brick.tree.settings.get().snapshots.is_active(self.number) {
+        if !self.rights.is_of_pool && !self.brick.tree.settings.get().snapshots.is_active(self.number) {
             // After ESTALE a program would take its files for removed.
             return Err(Errno::EIO);
         }
         let gfid = request.gfid().unwrap_or(Gfid::NULL);
+        self.check_rights(ctx, &request)?;
         let open = |want| {
             permit(ctx, &self.record(gfid)?, want)?;
             Ok(OpenReply { fd: Fd(0), xdata: None }.into())
@@ -121,9 +146,51 @@ impl View {
                 }
                 LkReply { flock: r.flock, xdata: None }.into()
             }
+            R::Ipc(r) if r.op == IPC_PAST && self.rights.is_of_pool => {
+                let question = decode(r.xdata.as_ref().and_then(|xdata| xdata.get_bytes(PAST)).ok_or(Errno::EINVAL)?)?;
+                let answer = self.memory.teller.lock().answer(self.moment(), question)?;
+                AckReply { xdata: Some(Dict::new().with(PAST, Value::ptr(answer))) }.into()
+            }
             R::Fsyncdir(_) | R::Inodelk(_) | R::Finodelk(_) | R::Entrylk(_) | R::Fentrylk(_) => done(),
             _ => return Err(Errno::EOPNOTSUPP),
         })
+    }
+
+    fn check_rights(&self, ctx: &Context, request: &Request) -> Result<()> {
+        use Request as R;
+        let named = match request {
+            R::Lookup(lookup) if !lookup.name.is_empty() => Some(lookup.parent),
+            // Locks need no inode.
+            R::Inodelk(_) | R::Entrylk(_) | R::Statfs(_) => None,
+            request => request.gfid(),
+        };
+        let Some(gfid) = named else { return Ok(()) };
+        if let Some(folder) = self.rights.folder
+            && !self.is_inside(folder, gfid)?
+        {
+            return Err(if matches!(request, R::Lookup(_)) { Errno::ENOENT } else { Errno::ESTALE });
+        }
+        if self.rights.is_squashed && matches!(request, R::Read(_) | R::Seek(_) | R::Readdir(_) | R::Readdirp(_)) {
+            permit(ctx, &self.record(gfid)?, Want::READ)?;
+        }
+        Ok(())
+    }
+
+    fn is_inside(&self, folder: Gfid, gfid: Gfid) -> Result<bool> {
+        if gfid == folder || self.memory.inside.get(&gfid).is_some() {
+            return Ok(true);
+        }
+        let Some(record) = self.moment().inode(gfid)? else { return Ok(false) };
+        let dirs = if record.is_dir() {
+            vec![gfid]
+        } else {
+            let mut finder = self.memory.links.lock();
+            finder.age();
+            finder.find(self.moment(), gfid, &record)?.into_iter().map(|link| link.parent).collect()
+        };
+        let above = |dir: &Gfid| Gfid::from_slice(&self.record(*dir).ok().filter(|_| !dir.is_root())?.link);
+        let mut upwards = dirs.into_iter().flat_map(|dir| std::iter::successors(Some(dir), above).take(DEPTH_MAX));
+        Ok(upwards.any(|dir| dir == folder).then(|| self.memory.inside.insert(gfid, ())).is_some())
     }
 
     fn lookup(&self, ctx: &Context, request: Lookup) -> Result<LookupReply> {
@@ -153,14 +220,14 @@ impl View {
     }
 
     fn names(&self, gfid: Gfid) -> Result<Names> {
-        if let Some((_, names)) = self.listings.lock().iter().find(|(known, _)| *known == gfid) {
+        if let Some((_, names)) = self.memory.listings.lock().iter().find(|(known, _)| *known == gfid) {
             return Ok(Arc::clone(names));
         }
         self.directory(gfid)?;
         let is_shown = |name: &Vec<u8>| !(gfid.is_root() && name.starts_with(PARKING_PREFIX.as_bytes()));
         let listed = self.moment().names(gfid)?.into_iter().filter(is_shown).map(Bytes::from);
         let names: Names = [".", ".."].map(Bytes::from).into_iter().chain(listed).collect();
-        let mut listings = self.listings.lock();
+        let mut listings = self.memory.listings.lock();
         listings.truncate(LISTINGS_MAX - 1);
         listings.push_front((gfid, Arc::clone(&names)));
         Ok(names)
@@ -197,10 +264,16 @@ impl View {
         Ok(ReadReply { stat, data, eof: end == stat.size, xdata: None })
     }
 
-    /// All of a file counts as data.
+    /// Tells where holes end, but not where they begin.
     fn seek(&self, request: &Seek) -> Result<SeekReply> {
-        let size = Some(self.record(request.gfid)?.size).filter(|size| request.offset < *size).ok_or(Errno::ENXIO)?;
-        Ok(SeekReply { offset: if request.what == SeekWhat::Data { request.offset } else { size }, xdata: None })
+        let &Seek { gfid, offset, what, .. } = request;
+        let stat = Some(self.record(gfid)?.iatt(gfid)).filter(|it| it.is_regular() && offset < it.size);
+        let size = stat.ok_or(Errno::ENXIO)?.size;
+        let offset = match what {
+            SeekWhat::Data => Some(self.moment().hole_end(gfid, offset..size)?).filter(|at| *at < size),
+            SeekWhat::Hole => Some(size),
+        };
+        Ok(SeekReply { offset: offset.ok_or(Errno::ENXIO)?, xdata: None })
     }
 
     /// One that adds nothing.

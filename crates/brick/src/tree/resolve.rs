@@ -19,7 +19,7 @@ use crate::tree::inode::Inode;
 
 /// The most levels of directories that are followed: a path of `PATH_MAX` bytes holds 2048, trees built by `openat` may
 /// be deeper. Beyond it handles must be damaged.
-const DEPTH_MAX: usize = 16_384;
+pub(crate) const DEPTH_MAX: usize = 16_384;
 
 /// The type bits of a mode.
 pub(crate) const S_IFMT: u32 = mortar_types::iatt::S_IFMT;

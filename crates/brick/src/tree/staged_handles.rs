@@ -13,6 +13,7 @@ use mortar_types::{EntryName, Errno, Gfid};
 use crate::tree::Tree;
 use crate::tree::handle_path::{DirHandle, HandlePath, gfid_text, hidden_path, parse_gfid};
 use crate::tree::inode::Inode;
+use crate::tree::resolve::DEPTH_MAX;
 
 const FOLDER: &str = "mortar";
 
@@ -37,6 +38,13 @@ impl Tree {
             result => result?,
         }
         Ok(staged)
+    }
+
+    /// Whether the directory, or one above it, has a staged handle.
+    pub(crate) fn is_moving(&self, gfid: Gfid) -> bool {
+        let upwards = std::iter::successors(Some(gfid), |dir| Some(self.dir_handle(*dir).ok()?.parent));
+        let mut dirs = upwards.take_while(|dir| !dir.is_root()).take(DEPTH_MAX);
+        dirs.any(|gfid| at::stat(self.root_fd(), &StagedHandle { tree: self, gfid }.path()).is_ok())
     }
 
     /// Commits the handles that a crash has left staged if they lead to their directories, and discards the others.

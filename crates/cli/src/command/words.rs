@@ -153,7 +153,7 @@ fn locks(words: &[String]) -> Result<String, String> {
 }
 
 /// The error for a GlusterFS command that this version does not have, with what to do instead.
-pub(crate) fn unserved<T>(name: &str, instead: &str) -> Result<T, String> {
+fn unserved<T>(name: &str, instead: &str) -> Result<T, String> {
     let version = env!("CARGO_PKG_VERSION");
     Err(format!("{name}: GlusterFS has this command, Mortar {version} does not serve it. Instead: {instead}."))
 }

@@ -141,9 +141,7 @@ fn success(command: &Command, answer: &Answer) -> Output {
         (Command::VolumeTop { by, limit, .. }, Answer::Top(bricks)) => Output::out(profile::top(*by, bricks, *limit)),
         (Command::ChangeQuota(_), _) => Output::out("volume quota : success\n"),
         (Command::ListLimits(request), Answer::Limits(list)) => Output::out(quota::gluster_list(request, list)),
-        (Command::Snapshot(command), Answer::Snapshots(list)) => {
-            Output::out(snapshot::gluster(command, &list.snapshots))
-        }
+        (Command::Snapshot(command), answer) => Output::out(snapshot::gluster(command, answer)),
         (_, Answer::Sizes(sizes)) => Output::out(quota::sizes(sizes)),
         (Command::PoolReplaceNode(_), _) => Output::out("pool replace-node: success\n"),
         (_, Answer::Versions(versions)) => Output::out(pool_status::pool_versions(versions)),

@@ -97,7 +97,7 @@ fn success(command: &Command, answer: &Answer) -> Output {
         }
         (Command::ChangeQuota(change), _) => Output::out(quota::plain_change(change)),
         (Command::ListLimits(request), Answer::Limits(list)) => Output::out(quota::plain_list(request, list)),
-        (Command::Snapshot(command), Answer::Snapshots(list)) => Output::out(snapshot::plain(command, &list.snapshots)),
+        (Command::Snapshot(command), answer) => Output::out(snapshot::plain(command, answer)),
         (Command::PoolRecover, _) => Output::out("This node is the whole pool now. Probe the others to add them.\n"),
         (Command::VolumeCreate(create), _) => {
             Output::out(format!("Volume {name} created. Start it: mortar volume start {name}\n", name = create.name))

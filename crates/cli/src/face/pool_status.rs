@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use mortar_api::pool::PoolVersions;
+use mortar_api::snapshot::SnapshotSummary;
 use mortar_api::status::{Finding, PoolStatus, Severity, VolumeSummary};
 use mortar_api::volume::VolumePhase;
 use mortar_logic::health::faults::{self, Fault};
@@ -28,7 +29,7 @@ pub(super) fn render(status: &PoolStatus) -> Output {
         text.push_str(&told(finding, status.taken_ms));
     }
     text.push('\n');
-    text.push_str(&volumes(&status.volumes));
+    text.push_str(&(volumes(&status.volumes) + &snapshots(status)));
     text.push('\n');
     text.push_str(&nodes(status));
     Output { stdout: text, stderr: String::new(), code: exit_code(status) }
@@ -81,6 +82,23 @@ fn volumes(volumes: &[VolumeSummary]) -> String {
         });
     }
     table(&rows)
+}
+
+/// Nothing if no volume has snapshots or a schedule.
+fn snapshots(status: &PoolStatus) -> String {
+    let line = |volume: &VolumeSummary| {
+        let SnapshotSummary { count, newest_ms, bytes: taken, schedule } = volume.snapshots.clone()?;
+        let age =
+            newest_ms.map_or_else(|| "-".to_owned(), |at| seconds(status.taken_ms.saturating_sub(at) / 1000) + " ago");
+        let periods = [("hourly", schedule.hourly), ("daily", schedule.daily), ("weekly", schedule.weekly)];
+        let periods =
+            periods.into_iter().filter(|(_, count)| *count > 0).map(|(period, count)| format!("{count} {period}"));
+        let periods = periods.reduce(|all, next| all + ", " + &next).unwrap_or_else(|| "-".to_owned());
+        Some(row(&[&volume.name, &count.to_string(), &age, &bytes(taken as f64), &periods]))
+    };
+    let head = row(&["VOLUME", "SNAPSHOTS", "NEWEST", "SPACE", "SCHEDULE"]);
+    let rows: Vec<_> = [head].into_iter().chain(status.volumes.iter().filter_map(line)).collect();
+    if rows.len() > 1 { format!("\n{}", table(&rows)) } else { String::new() }
 }
 
 fn started(volume: &VolumeSummary) -> Vec<String> {

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use mortar_api::access::PublicKey;
+use mortar_logic::snapshot::catalog;
 use mortar_rpc::tls::{ClientTls, HostKey, LogPosition, Vouchers};
 
 use super::{GetspecError, GetspecOptions};
@@ -23,13 +24,17 @@ pub(super) struct ServerTrust {
 
 impl ServerTrust {
     pub(super) fn of(options: &GetspecOptions) -> Self {
-        let files: Vec<ServersFile> =
-            options.servers.iter().filter_map(|server| ServersFile::of(server, &options.key)).collect();
+        let of_snapshots = catalog::volume_of_key(&options.key);
+        let volume = of_snapshots.unwrap_or(&options.key);
+        let mut files: Vec<ServersFile> =
+            options.servers.iter().filter_map(|server| ServersFile::of(server, volume)).collect();
         match &options.tls {
             Some(tls) => Self { key: Some(tls.key.clone()), members: tls.servers.clone(), as_of: None, files },
             None => {
                 let members = files.iter().filter_map(ServersFile::read).reduce(|all, more| &all | &more);
                 let as_of = files.iter().filter_map(ServersFile::as_of).max_by_key(|at| at.index);
+                // An older daemon names no members with a snapshot's volfile, which would remove the volume's files.
+                files.retain(|_| of_snapshots.is_none());
                 Self { key: None, members, as_of, files }
             }
         }

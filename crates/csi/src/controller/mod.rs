@@ -1,7 +1,9 @@
 //! The service `Controller`. All that it knows lies in the volumes, so any node can run it, and two can run at once.
 
+mod copies;
 mod limits;
 mod shelf;
+mod snapshots;
 mod upkeep;
 pub(crate) mod volumes;
 
@@ -9,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::copies::{Copies, snapshot_for_clone};
 use self::shelf::Shelf;
 use self::upkeep::Upkeep;
 use self::volumes::Volumes;
@@ -20,7 +23,7 @@ use crate::rules::capacity::{Bounds, Budget, signed};
 use crate::rules::ids::{FolderId, VolumeId};
 use crate::rules::paging::Page;
 use crate::rules::parameters::{Parameters, Placement};
-use crate::rules::record::Record;
+use crate::rules::record::{Record, Source};
 use crate::rules::topology::DriverName;
 use crate::rules::usage::{self, Usage};
 use crate::spec::{
@@ -34,10 +37,21 @@ use crate::turns::{CALL_PATIENCE, Turns};
 const CREATE_DELETE_VOLUME: i32 = 1;
 const LIST_VOLUMES: i32 = 3;
 const GET_CAPACITY: i32 = 4;
+const CREATE_DELETE_SNAPSHOT: i32 = 5;
+const LIST_SNAPSHOTS: i32 = 6;
+const CLONE_VOLUME: i32 = 7;
 const EXPAND_VOLUME: i32 = 9;
 const SINGLE_NODE_MULTI_WRITER: i32 = 13;
-const CAPABILITIES: [i32; 5] =
-    [CREATE_DELETE_VOLUME, LIST_VOLUMES, GET_CAPACITY, EXPAND_VOLUME, SINGLE_NODE_MULTI_WRITER];
+const CAPABILITIES: [i32; 8] = [
+    CREATE_DELETE_VOLUME,
+    LIST_VOLUMES,
+    GET_CAPACITY,
+    CREATE_DELETE_SNAPSHOT,
+    LIST_SNAPSHOTS,
+    CLONE_VOLUME,
+    EXPAND_VOLUME,
+    SINGLE_NODE_MULTI_WRITER,
+];
 
 pub(crate) struct Controller {
     driver: DriverName,
@@ -46,6 +60,7 @@ pub(crate) struct Controller {
     /// By the folder's name without its volume, because a name may exist in one volume only.
     turns: Turns,
     upkeep: Upkeep,
+    copies: Copies,
 }
 
 impl Service for Controller {
@@ -60,6 +75,9 @@ impl Service for Controller {
             "ValidateVolumeCapabilities" => answer(request, |request| self.validate(request)),
             "ListVolumes" => answer(request, |request| self.list(&request)),
             "GetCapacity" => answer(request, |request| self.capacity(&request)),
+            "CreateSnapshot" => answer(request, |request| self.create_snapshot(&request)),
+            "DeleteSnapshot" => answer(request, |request| self.delete_snapshot(&request)),
+            "ListSnapshots" => answer(request, |request| self.list_snapshots(&request)),
             "ControllerGetCapabilities" => {
                 answer(request, |Empty {}| Ok::<_, Status>(ServiceCapabilities::of(&CAPABILITIES)))
             }
@@ -71,7 +89,7 @@ impl Service for Controller {
 impl Controller {
     pub(crate) fn start(driver: DriverName, volumes: Arc<Volumes>, claim_percent: u32) -> Self {
         let upkeep = Upkeep::start(&volumes);
-        Self { driver, volumes, claim_percent, turns: Turns::new(CALL_PATIENCE), upkeep }
+        Self { driver, volumes, claim_percent, turns: Turns::new(CALL_PATIENCE), upkeep, copies: Copies::default() }
     }
 
     fn create(&self, request: &CreateVolumeRequest) -> Result<CreateVolumeResponse> {
@@ -79,9 +97,9 @@ impl Controller {
         let id = FolderId::for_name(&parameters.volume, &request.name)?;
         usage::check_all(&request.volume_capabilities)?;
         let bounds = Bounds::of(request.capacity_range.as_ref())?;
-        if request.volume_content_source.is_some() {
-            return Err(Error::Invalid { field: "volume_content_source", why: "there are no snapshots and no clones" });
-        }
+        let wrong_source = || Error::Invalid { field: "volume_content_source", why: "name one snapshot or one volume" };
+        let source =
+            request.volume_content_source.as_ref().map(|it| Source::of(it).ok_or_else(wrong_source)).transpose()?;
         if !request.mutable_parameters.is_empty() {
             return Err(Error::Invalid { field: "mutable_parameters", why: "the driver has none" });
         }
@@ -97,10 +115,11 @@ impl Controller {
         let shelf = self.volumes.open(id.volume())?;
         let locked = shelf.lock()?;
         if let Some(record) = shelf.find(&id)? {
-            if let Some(what) = record.difference(bounds, &parameters, &self.driver, requisite) {
+            let other_source = (record.source != source).then_some("source");
+            if let Some(what) = record.difference(bounds, &parameters, &self.driver, requisite).or(other_source) {
                 return Err(Error::Differs { id: id.to_string(), what });
             }
-            self.volumes.limit(&id, record.bytes)?;
+            self.complete(&id, &record)?;
             return Ok(CreateVolumeResponse { volume: Some(record.volume(&id, &self.driver)) });
         }
         let hosts = match parameters.placement {
@@ -110,12 +129,44 @@ impl Controller {
                 hosts => return Err(Error::NoCopy(hosts)),
             },
         };
-        let record = Record::new(&request.name, bounds.first_size(), parameters, hosts);
+        let mut record = Record::new(&request.name, bounds.first_size(), parameters, hosts);
         self.budget(&shelf)?.allow(0, record.bytes)?;
-        locked.make(&id, &record)?;
-        self.volumes.limit(&id, record.bytes)?;
+        match source {
+            None => locked.make(&id, &record)?,
+            Some(source) => {
+                drop(locked);
+                let _filled =
+                    self.copies.fill(&self.volumes, (&shelf, &id), || self.snapshot_of(&source, &id, record.bytes))?;
+                record.source = Some(source);
+                shelf.lock()?.adopt(&id, &record)?;
+            }
+        }
+        self.complete(&id, &record)?;
         tracing::info!(%id, bytes = record.bytes, "a folder is made");
         Ok(CreateVolumeResponse { volume: Some(record.volume(&id, &self.driver)) })
+    }
+
+    /// The snapshot from which a new folder of `size` bytes is filled.
+    fn snapshot_of(&self, source: &Source, id: &FolderId, size: u64) -> Result<snapshots::ClaimSnapshot> {
+        let text = match source {
+            Source::Snapshot(snapshot) => return self.volumes.find_snapshot(snapshot),
+            Source::Volume(text) => text,
+        };
+        let of = own_folder(text)?;
+        let source_size =
+            self.shelf_of(of.volume(), text)?.find(&of)?.ok_or_else(|| Error::NoVolume(text.clone()))?.bytes;
+        if size < source_size {
+            return Err(Error::BelowSource { size, source_size });
+        }
+        self.volumes.take_snapshot(&snapshot_for_clone(id), &of)
+    }
+
+    /// The steps after a folder has got its record, which a repeated call repeats.
+    fn complete(&self, id: &FolderId, record: &Record) -> Result<()> {
+        if let Some(Source::Volume(source)) = &record.source {
+            self.volumes.delete_snapshot(own_folder(source)?.volume(), &snapshot_for_clone(id))?;
+        }
+        self.volumes.limit(id, record.bytes)
     }
 
     fn delete(&self, request: &DeleteVolumeRequest) -> Result<Empty> {
@@ -181,7 +232,7 @@ impl Controller {
     }
 
     fn list(&self, request: &ListVolumesRequest) -> Result<ListVolumesResponse> {
-        let (page, mut all) = (Page::of(request)?, Vec::new());
+        let (page, mut all) = (Page::of(request.max_entries, &request.starting_token)?, Vec::new());
         for volume in &self.volumes.names {
             all.extend(self.volumes.open(volume)?.all()?);
         }

@@ -3,7 +3,7 @@
 //! A folder exists for Kubernetes while both it and its record are there. Making one writes the record last, and
 //! deleting one removes the record last. After a crash in between, the repeated call finishes the work.
 
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
@@ -63,6 +63,17 @@ impl Shelf {
         Ok(LockedShelf { shelf: self, _lock: lock })
     }
 
+    /// Keeps other controllers from filling a folder, and makes sure that it has no record meanwhile.
+    pub(super) fn lock_for_filling(&self, id: &FolderId) -> Result<File> {
+        let (locked, path) = (self.lock()?, self.filling_path(id));
+        let lock = File::options().append(true).create(true).open(&path).map_err(cannot("open", &path))?;
+        match lock.try_lock() {
+            Ok(()) if self.find(id)?.is_none() => locked.forget(id).map(|()| lock),
+            Ok(()) | Err(TryLockError::WouldBlock) => Err(Error::Pending(id.to_string())),
+            Err(TryLockError::Error(error)) => Err(cannot("lock", &path)(error)),
+        }
+    }
+
     /// Looks up every folder, which makes it on bricks that were added. A brick refuses the mounts of a folder that it
     /// lacks, so they cannot do this themselves. The names come from the records: a listing of the folders would bring
     /// their attributes along, and spare the lookups.
@@ -92,6 +103,10 @@ impl Shelf {
         self.root.join(FOLDERS).join(id.folder())
     }
 
+    fn filling_path(&self, id: &FolderId) -> PathBuf {
+        self.root.join(TOP).join(format!("{}.filling", id.folder()))
+    }
+
     fn record_path(&self, id: &FolderId) -> PathBuf {
         self.root.join(RECORDS).join(format!("{}.json", id.folder()))
     }
@@ -110,6 +125,13 @@ impl LockedShelf<'_> {
         };
         prepare().map_err(cannot("make", &path))?;
         self.store(id, record)
+    }
+
+    /// As [`Self::make`], for a folder that a copy has filled. It keeps the owner and mode of its source.
+    pub(super) fn adopt(&self, id: &FolderId, record: &Record) -> Result<()> {
+        let path = self.shelf.filling_path(id);
+        self.store(id, record)?;
+        if_there(fs::remove_file(&path)).map(drop).map_err(cannot("remove", &path))
     }
 
     /// Sets the size on the folder, and replaces the record in one step.

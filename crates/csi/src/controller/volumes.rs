@@ -50,11 +50,15 @@ impl Volumes {
         Ok(hosts_with_copies(&Volfile::parse(&self.fetch(volume)?)?))
     }
 
-    /// What the first server that answers has for a volfile's key.
-    pub(super) fn fetch(&self, key: &str) -> std::result::Result<String, GetspecError> {
+    pub(super) fn endpoints(&self) -> Vec<Endpoint> {
         let endpoint =
             |server: &String| Endpoint::Host { host: server.trim_matches(['[', ']']).to_owned(), port: PORT };
-        let options = GetspecOptions::new(self.servers.iter().map(endpoint).collect(), key);
+        self.servers.iter().map(endpoint).collect()
+    }
+
+    /// What the first server that answers has for a volfile's key.
+    pub(super) fn fetch(&self, key: &str) -> std::result::Result<String, GetspecError> {
+        let options = GetspecOptions::new(self.endpoints(), key);
         self.runtime.block_on(async {
             let server = VolfileServer::connect(options).await?;
             Ok(server.volfile().borrow().to_string())

@@ -2,7 +2,6 @@
 
 use crate::error::{Error, Result};
 use crate::rules::ids::FolderId;
-use crate::spec::ListVolumesRequest;
 
 pub(crate) struct Page {
     after: Option<FolderId>,
@@ -10,13 +9,13 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    pub(crate) fn of(request: &ListVolumesRequest) -> Result<Self> {
-        let entries_max = match usize::try_from(request.max_entries) {
+    pub(crate) fn of(max_entries: i32, starting_token: &str) -> Result<Self> {
+        let entries_max = match usize::try_from(max_entries) {
             Ok(0) => usize::MAX,
             Ok(count) => count,
             Err(_) => return Err(Error::Invalid { field: "max_entries", why: "it is negative" }),
         };
-        let after = match request.starting_token.as_str() {
+        let after = match starting_token {
             "" => None,
             token => Some(FolderId::parse(token).ok_or_else(|| Error::Token(token.to_owned()))?),
         };
@@ -39,8 +38,7 @@ mod tests {
 
     fn page(max_entries: i32, token: &str) -> (String, String) {
         let mut entries = ["w/a", "v/c", "v/a"].map(|id| (FolderId::parse(id).unwrap(), id)).to_vec();
-        let next =
-            Page::of(&ListVolumesRequest { max_entries, starting_token: token.into() }).unwrap().cut(&mut entries);
+        let next = Page::of(max_entries, token).unwrap().cut(&mut entries);
         (entries.iter().map(|(_, id)| *id).collect::<Vec<_>>().join(" "), next)
     }
 

@@ -6,7 +6,7 @@ use crate::rules::capacity::{Bounds, signed};
 use crate::rules::ids::FolderId;
 use crate::rules::parameters::{Parameters, Placement};
 use crate::rules::topology::DriverName;
-use crate::spec::{Topology, Volume};
+use crate::spec::{ContentSource, SourceId, Topology, Volume};
 
 const FORMAT: u32 = 1;
 
@@ -24,6 +24,35 @@ pub(crate) struct Record {
     pub(crate) parameters: Parameters,
     /// With [`Placement::Copies`], the hosts that had copies when the folder was made.
     hosts: Vec<String>,
+    /// What the folder began as a copy of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) source: Option<Source>,
+}
+
+/// Each has an id.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Source {
+    Snapshot(String),
+    Volume(String),
+}
+
+impl Source {
+    /// `None` unless the message names exactly one.
+    pub(crate) fn of(source: &ContentSource) -> Option<Self> {
+        match source.clone() {
+            ContentSource { snapshot: Some(SourceId { id }), volume: None } => Some(Self::Snapshot(id)),
+            ContentSource { snapshot: None, volume: Some(SourceId { id }) } => Some(Self::Volume(id)),
+            _ => None,
+        }
+    }
+
+    fn message(&self) -> ContentSource {
+        match self.clone() {
+            Self::Snapshot(id) => ContentSource { snapshot: Some(SourceId { id }), volume: None },
+            Self::Volume(id) => ContentSource { snapshot: None, volume: Some(SourceId { id }) },
+        }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +65,7 @@ pub(crate) enum Unreadable {
 
 impl Record {
     pub(crate) fn new(name: &str, bytes: u64, parameters: Parameters, hosts: Vec<String>) -> Self {
-        Self { format: FORMAT, name: name.to_owned(), bytes, parameters, hosts }
+        Self { format: FORMAT, name: name.to_owned(), bytes, parameters, hosts, source: None }
     }
 
     pub(crate) fn decode(text: &[u8]) -> Result<Self, Unreadable> {
@@ -69,7 +98,8 @@ impl Record {
 
     pub(crate) fn volume(&self, id: &FolderId, driver: &DriverName) -> Volume {
         let accessible_topology = self.hosts.iter().map(|host| driver.topology(host)).collect();
-        Volume { capacity_bytes: signed(self.bytes), volume_id: id.to_string(), accessible_topology }
+        let content_source = self.source.as_ref().map(Source::message);
+        Volume { capacity_bytes: signed(self.bytes), volume_id: id.to_string(), content_source, accessible_topology }
     }
 }
 

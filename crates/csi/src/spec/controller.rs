@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
-use super::{Empty, Topology, VolumeCapability};
+use super::{ContentSource, Topology, VolumeCapability};
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct CreateVolumeRequest {
@@ -16,9 +16,8 @@ pub struct CreateVolumeRequest {
     pub volume_capabilities: Vec<VolumeCapability>,
     #[prost(btree_map = "string, string", tag = "4")]
     pub parameters: BTreeMap<String, String>,
-    /// A snapshot or a volume to copy. The driver only needs to know whether there is one.
     #[prost(message, optional, tag = "6")]
-    pub volume_content_source: Option<Empty>,
+    pub volume_content_source: Option<ContentSource>,
     #[prost(message, optional, tag = "7")]
     pub accessibility_requirements: Option<TopologyRequirement>,
     #[prost(btree_map = "string, string", tag = "8")]
@@ -52,6 +51,8 @@ pub struct Volume {
     pub capacity_bytes: i64,
     #[prost(string, tag = "2")]
     pub volume_id: String,
+    #[prost(message, optional, tag = "4")]
+    pub content_source: Option<ContentSource>,
     #[prost(message, repeated, tag = "5")]
     pub accessible_topology: Vec<Topology>,
 }

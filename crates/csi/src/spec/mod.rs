@@ -7,6 +7,7 @@ mod common;
 mod controller;
 mod identity;
 mod node;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 
@@ -14,3 +15,4 @@ pub use common::*;
 pub use controller::*;
 pub use identity::*;
 pub use node::*;
+pub use snapshot::*;

@@ -47,7 +47,7 @@ fn requests_are_read_as_a_real_client_writes_them() {
             capacity_range: range(),
             volume_capabilities: vec![mount()],
             parameters: pair(),
-            volume_content_source: Some(Empty {}),
+            volume_content_source: Some(ContentSource { snapshot: Some(SourceId { id: "s".into() }), volume: None }),
             accessibility_requirements: Some(TopologyRequirement { requisite: vec![topology()] }),
             mutable_parameters: [("m".into(), "w".into())].into(),
         },
@@ -103,7 +103,14 @@ fn requests_are_read_as_a_real_client_writes_them() {
 
 #[test]
 fn responses_are_written_as_a_real_client_reads_them() {
-    let volume = || Some(Volume { capacity_bytes: 9, volume_id: "i".into(), accessible_topology: vec![topology()] });
+    let volume = || {
+        Some(Volume {
+            capacity_bytes: 9,
+            volume_id: "i".into(),
+            content_source: None,
+            accessible_topology: vec![topology()],
+        })
+    };
     let kind = |number| Some(CapabilityType { number });
     writes("0a0f08091201692a080a060a016b120176", &CreateVolumeResponse { volume: volume() });
     writes(

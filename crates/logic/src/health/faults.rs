@@ -84,6 +84,18 @@ faults! {
          still delete and rename.\n\
          Ways out: delete files ('mortar du VOLUME PATH' lists the largest folders); raise the limit ('mortar volume quota VOLUME \
          limit-usage PATH SIZE').";
+    SNAPSHOT_MISSING = Warning "snapshot-missing", "A brick lacks snapshots that its replica set should have.",
+        "The brick was away, got a new disk, or was passed over because a GlusterFS client was writing. It copies them from another \
+         brick when its files are healed and the volume has had a moment without such writes.\n\
+         'mortar snapshot status' shows which bricks hold each. One that no brick of a set holds is lost: delete it.";
+    SCHEDULE_FAILING = Warning "schedule-failing", "A schedule cannot take its snapshot.",
+        "A snapshot needs a majority of the pool and of each replica set, no running rebalance, and room below the limit of \
+         'mortar snapshot config'. The pool's leader tries again every minute, and deletes no older snapshot meanwhile.";
+    RESTORE_UNFINISHED = Error "restore-unfinished", "A restore or a clone has ended half-way.",
+        "The volume has a mixture of the snapshot's files and its own. A volume that was stopped for the restore admits no mount until \
+         the restore has ended, or until it is stopped and started again.\n\
+         Run the restore again, which goes on where it has ended, or restore the snapshot that it took first. Delete a clone, and \
+         make it again.";
     DISK_READ_ONLY = Error "disk-read-only", "The file system of a brick is read-only.",
         "Linux does that to a file system that it found damaged or could not write. The brick takes itself out of service, and the other \
          copies serve on.\n\

@@ -61,6 +61,7 @@ fn report() -> NodeReport {
         doubts: Vec::new(),
         accuses: false,
         filling: Vec::new(),
+        past: None,
     };
     NodeReport {
         program: "0.1.0".to_owned(),
@@ -111,7 +112,7 @@ impl Pool {
         Self::of(3)
     }
 
-    fn volume(&mut self) -> &mut Volume {
+    pub(super) fn volume(&mut self) -> &mut Volume {
         self.state.volumes.get_mut("imap0").expect("is there")
     }
 

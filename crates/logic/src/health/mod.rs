@@ -13,6 +13,7 @@ mod jobs;
 mod members;
 mod overview;
 mod pairs;
+mod snapshots;
 
 #[cfg(test)]
 mod fixture;
@@ -63,6 +64,7 @@ pub fn look(observed: &Observation<'_>) -> PoolStatus {
     findings.extend(folders::find(observed));
     findings.extend(jobs::find(observed));
     findings.extend(pairs::find(observed));
+    findings.extend(snapshots::find(observed));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     PoolStatus {
         by: observed.name_of(observed.local),

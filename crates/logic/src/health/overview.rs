@@ -77,6 +77,7 @@ fn of_volume(observed: &Observation<'_>, volume: &pool::Volume) -> VolumeSummary
         clients,
         heal: heal(observed, volume),
         job: job(observed, volume),
+        snapshots: super::snapshots::summary(observed, volume),
         bricks,
     }
 }

@@ -81,6 +81,7 @@ fn carry_out(state: &mut PoolConfig, command: Command) -> Result<Applied, Refusa
         }
         Command::ChangeSnapshots { change: snapshot::SnapshotChange::Prepare, .. } => Ok(Applied::default()),
         Command::ChangeSnapshots { volume, change } => snapshot::apply(state, &volume, change).map(changed_volume),
+        Command::ConfigureSnapshots(wanted) => snapshot::configure(state, &wanted).map(|()| changed()),
     }
 }
 
@@ -230,6 +231,7 @@ fn stop_volume(state: &mut PoolConfig, name: &str, force: bool) -> Result<Applie
         return Err(change::ChangeRefusal::RebalanceSession(name.to_owned()).into());
     }
     volume.state = VolumeState::Stopped;
+    volume.snapshots.restoring.iter_mut().for_each(|restoring| restoring.is_closed = false);
     volume.version += 1;
     Ok(changed_volume(volume))
 }

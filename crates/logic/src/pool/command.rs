@@ -1,5 +1,6 @@
 //! The entries of the pool's log, and what is answered when one is applied.
 
+use mortar_api::snapshot::ConfigureSnapshots;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -116,11 +117,13 @@ pub enum Command {
         volume: String,
         change: QuotaChange,
     },
-    /// Needs pool version 6.
+    /// Needs pool version 6 or 7.
     ChangeSnapshots {
         volume: String,
         change: SnapshotChange,
     },
+    /// Needs pool version 7.
+    ConfigureSnapshots(ConfigureSnapshots),
 }
 
 impl Command {

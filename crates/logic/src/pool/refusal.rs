@@ -114,7 +114,13 @@ impl Refusal {
             Self::Access(AccessRefusal::NoSuchClient(_) | AccessRefusal::NoInvitation) => RefusalKind::NotFound,
             Self::Access(AccessRefusal::BadName(_) | AccessRefusal::BadRights(_)) => RefusalKind::Invalid,
             Self::Quota(super::quota::QuotaRefusal::BadLimit(_)) => RefusalKind::Invalid,
-            Self::Snapshot(SnapshotRefusal::BadName(_) | SnapshotRefusal::LongDescription) => RefusalKind::Invalid,
+            Self::Snapshot(
+                SnapshotRefusal::BadName(_)
+                | SnapshotRefusal::LongDescription
+                | SnapshotRefusal::OutOfRange { .. }
+                | SnapshotRefusal::OfPoolOnly
+                | SnapshotRefusal::OfVolumeOnly,
+            ) => RefusalKind::Invalid,
             Self::Snapshot(SnapshotRefusal::Missing(_)) => RefusalKind::NotFound,
             Self::Access(_) | Self::Quota(_) | Self::Snapshot(_) => RefusalKind::Conflict,
             Self::NoSuchVolume(_) | Self::NotAMember(_) | Self::NoSuchBrick { .. } => RefusalKind::NotFound,

@@ -176,7 +176,6 @@ mod tests {
             "features.worm-file-level",
             "locks.mandatory-locking",
             "features.enforce-mandatory-lock",
-            "features.uss",
             "changelog.changelog",
             "ganesha.enable",
             "cluster.nufa",
@@ -189,7 +188,7 @@ mod tests {
         }
         assert_eq!(set("network.tcp-window-size", "1MB").refused.len(), 1);
         assert_eq!(set("cluster.server-quorum-type", "server").refused.len(), 1);
-        assert_eq!(set("uss", "Enable").refused.len(), 1, "by its short name, in another word for on");
+        assert_eq!(set("trash", "Enable").refused.len(), 1, "by its short name, in another word for on");
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! A volume's snapshots in the pool's configuration, and the commands that change them.
 
+use mortar_api::snapshot::{ConfigureSnapshots, SNAPSHOTS_MAX, Schedule, SnapshotOrigin};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -9,9 +10,9 @@ use crate::snapshot::SnapshotTerms;
 
 /// The pool version that has snapshots.
 pub const VERSION: u32 = 6;
+/// The pool version that has their settings, schedules and restores.
+pub const FULL_VERSION: u32 = 7;
 
-/// The most snapshots of a volume, as in GlusterFS.
-pub const SNAPSHOTS_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 255;
 const DESCRIPTION_BYTES_MAX: usize = 1024;
 
@@ -28,6 +29,17 @@ pub struct Snapshot {
     /// It lies on this many replica sets, the first of the volume.
     pub sets: usize,
     pub is_active: bool,
+    #[serde(default, skip_serializing_if = "SnapshotOrigin::is_admin")]
+    pub origin: SnapshotOrigin,
+}
+
+/// A restore or clone that has begun to write to the volume, and has not ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restoring {
+    pub snapshot: String,
+    pub path: Option<String>,
+    /// The volume was started for it alone, and admits no mount until it is stopped.
+    pub is_closed: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +48,12 @@ pub struct Snapshots {
     pub last: u64,
     /// The oldest first.
     pub kept: Vec<Snapshot>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hard_limit: Option<u32>,
+    #[serde(default, skip_serializing_if = "Schedule::is_off")]
+    pub schedule: Schedule,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restoring: Option<Restoring>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +72,22 @@ pub enum SnapshotChange {
     Delete {
         ids: Vec<Uuid>,
     },
+    /// Starts the volume, if the restore closes it.
+    BeginRestore {
+        restoring: Restoring,
+    },
+    EndRestore,
+}
+
+impl SnapshotChange {
+    /// See [`super::Command::needs`].
+    pub(super) const fn needs(&self) -> u32 {
+        match self {
+            Self::Add { snapshot } if !snapshot.origin.is_admin() => FULL_VERSION,
+            Self::BeginRestore { .. } | Self::EndRestore => FULL_VERSION,
+            Self::Prepare | Self::Add { .. } | Self::Activate { .. } | Self::Delete { .. } => VERSION,
+        }
+    }
 }
 
 /// In GlusterFS's words where it has some.
@@ -79,10 +113,21 @@ pub enum SnapshotRefusal {
     #[error("Snapshots do not work on a dispersed volume.")]
     Dispersed,
     #[error(
-        "The number of existing snaps has reached the effective maximum limit of {SNAPSHOTS_MAX}, for the volume ({0}). \
+        "The number of existing snaps has reached the effective maximum limit of {limit}, for the volume ({volume}). \
          Please delete few snapshots before taking further snapshots."
     )]
-    TooMany(String),
+    TooMany { volume: String, limit: u32 },
+    #[error("Invalid {what} {value}. Expected range 1 - {most}")]
+    OutOfRange { what: String, value: u32, most: u32 },
+    #[error("Only snap-max-hard-limit can be set for one volume. Leave the volume out.")]
+    OfPoolOnly,
+    #[error("A schedule is of one volume. Name it.")]
+    OfVolumeOnly,
+    #[error(
+        "The schedule of volume {volume} would need {count} snapshots, one more than it keeps, and the limit is {limit}. \
+         Lower its counts, or raise snap-max-hard-limit."
+    )]
+    LongSchedule { volume: String, count: u64, limit: u32 },
     #[error("Another snapshot of volume {0} was taken meanwhile. Repeat the command.")]
     Overtaken(String),
     #[error(
@@ -97,17 +142,44 @@ pub enum SnapshotRefusal {
 }
 
 impl Snapshots {
-    /// Whether the volume has never had one.
-    pub const fn is_unused(&self) -> bool {
-        self.last == 0
+    /// Whether the volume has never had one, and has no settings for them.
+    pub fn is_unused(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.restoring.as_ref().is_some_and(|it| it.is_closed)
     }
 
     pub fn terms(&self) -> SnapshotTerms {
-        SnapshotTerms { last: self.last, kept: self.kept.iter().map(|it| (it.number, it.is_active)).collect() }
+        let kept = self.kept.iter().map(|it| (it.number, it.is_active)).collect();
+        SnapshotTerms { last: self.last, kept, is_closed: self.is_closed() }
+    }
+
+    /// The snapshots of the schedule, and their times.
+    pub fn scheduled(&self) -> (Vec<&Snapshot>, Vec<u64>) {
+        self.kept.iter().filter(|it| it.origin == SnapshotOrigin::Schedule).map(|it| (it, it.created_ms)).unzip()
     }
 }
 
+/// How many snapshots a volume may have, and from how many on `create` warns or deletes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SnapshotLimits {
+    pub hard: u32,
+    pub soft: u32,
+}
+
 impl PoolConfig {
+    pub fn snapshot_limits(&self, volume: &Volume) -> SnapshotLimits {
+        let hard = self.snapshot_rules.hard_limit.min(volume.snapshots.hard_limit.unwrap_or(SNAPSHOTS_MAX));
+        SnapshotLimits { hard, soft: hard * self.snapshot_rules.soft_percent / 100 }
+    }
+
+    /// Whether an unfinished restore or clone reads this snapshot, so that nothing may delete it unasked.
+    pub fn is_being_restored(&self, snapshot: &Snapshot) -> bool {
+        self.volumes.values().filter_map(|it| it.snapshots.restoring.as_ref()).any(|it| it.snapshot == snapshot.name)
+    }
+
     /// # Errors
     /// There is none of this name.
     pub fn snapshot(&self, name: &str) -> Result<(&Volume, &Snapshot), SnapshotRefusal> {
@@ -118,12 +190,13 @@ impl PoolConfig {
 
 pub(super) fn apply<'a>(state: &'a mut PoolConfig, name: &str, change: SnapshotChange) -> Result<&'a Volume, Refusal> {
     let is_taken = matches!(&change, SnapshotChange::Add { snapshot } if state.snapshot(&snapshot.name).is_ok());
+    let limit = state.volumes.get(name).map_or(0, |volume| state.snapshot_limits(volume).hard);
     let volume = state.volumes.get_mut(name).ok_or_else(|| Refusal::NoSuchVolume(name.to_owned()))?;
     match change {
         SnapshotChange::Prepare => return Ok(volume),
         SnapshotChange::Add { snapshot } if is_taken => return Err(SnapshotRefusal::Exists(snapshot.name).into()),
         SnapshotChange::Add { snapshot } => {
-            check_new(volume, &snapshot)?;
+            check_new(volume, &snapshot, limit)?;
             volume.snapshots.last = snapshot.number;
             volume.snapshots.kept.push(snapshot);
         }
@@ -132,14 +205,62 @@ pub(super) fn apply<'a>(state: &'a mut PoolConfig, name: &str, change: SnapshotC
             found.ok_or_else(|| SnapshotRefusal::Missing(id.to_string()))?.is_active = is_active;
         }
         SnapshotChange::Delete { ids } => volume.snapshots.kept.retain(|snapshot| !ids.contains(&snapshot.id)),
+        SnapshotChange::BeginRestore { restoring } => {
+            if restoring.is_closed {
+                volume.state = VolumeState::Started;
+            }
+            volume.snapshots.restoring = Some(restoring);
+        }
+        SnapshotChange::EndRestore => {
+            if volume.snapshots.restoring.take().is_some_and(|it| it.is_closed) {
+                volume.state = VolumeState::Stopped;
+            }
+        }
     }
     volume.version += 1;
     Ok(volume)
 }
 
+pub(super) fn configure(state: &mut PoolConfig, wanted: &ConfigureSnapshots) -> Result<(), Refusal> {
+    let mut changed = state.clone();
+    let within = |what: &str, value: Option<u32>, most: u32| match value {
+        Some(value) if !(1..=most).contains(&value) => {
+            Err(SnapshotRefusal::OutOfRange { what: what.into(), value, most })
+        }
+        value => Ok(value),
+    };
+    let rules = &mut changed.snapshot_rules;
+    if let Some(name) = &wanted.volume {
+        let own = &mut changed.volumes.get_mut(name).ok_or_else(|| Refusal::NoSuchVolume(name.clone()))?.snapshots;
+        if wanted.soft_percent.is_some() || wanted.auto_delete.or(wanted.activate_on_create).is_some() {
+            return Err(SnapshotRefusal::OfPoolOnly.into());
+        }
+        own.hard_limit = within("snap-max-hard-limit", wanted.hard_limit, rules.hard_limit)?.or(own.hard_limit);
+        own.schedule = wanted.schedule.unwrap_or(own.schedule);
+    } else if wanted.schedule.is_some() {
+        return Err(SnapshotRefusal::OfVolumeOnly.into());
+    } else {
+        rules.hard_limit = within("snap-max-hard-limit", wanted.hard_limit, SNAPSHOTS_MAX)?.unwrap_or(rules.hard_limit);
+        rules.soft_percent = within("snap-max-soft-limit", wanted.soft_percent, 100)?.unwrap_or(rules.soft_percent);
+        rules.auto_delete = wanted.auto_delete.unwrap_or(rules.auto_delete);
+        rules.activate_on_create = wanted.activate_on_create.unwrap_or(rules.activate_on_create);
+    }
+    for volume in changed.volumes.values() {
+        let (Schedule { hourly, daily, weekly }, limit) =
+            (volume.snapshots.schedule, changed.snapshot_limits(volume).hard);
+        let count = 1 + u64::from(hourly) + u64::from(daily) + u64::from(weekly);
+        if count > limit.into() {
+            return Err(SnapshotRefusal::LongSchedule { volume: volume.name.clone(), count, limit }.into());
+        }
+    }
+    *state = changed;
+    Ok(())
+}
+
 fn check_new(
     volume: &Volume,
     Snapshot { name, number, description, sets, .. }: &Snapshot,
+    limit: u32,
 ) -> Result<(), SnapshotRefusal> {
     let is_name = name.len() <= NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -156,7 +277,7 @@ fn check_new(
         () if matches!(volume.layout, VolumeLayout::Disperse { .. }) => SnapshotRefusal::Dispersed,
         () if volume.is_removing() => SnapshotRefusal::Shrinking(of_volume),
         () if volume.task_in_progress().is_some_and(|task| !task.dry_run) => SnapshotRefusal::Rebalancing(of_volume),
-        () if volume.snapshots.kept.len() >= SNAPSHOTS_MAX => SnapshotRefusal::TooMany(of_volume),
+        () if volume.snapshots.kept.len() >= limit as usize => SnapshotRefusal::TooMany { volume: of_volume, limit },
         () if *number <= volume.snapshots.last || *sets != volume.subvolumes() => SnapshotRefusal::Overtaken(of_volume),
         () => return Ok(()),
     })

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mortar_api::snapshot::SnapshotRules;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -38,6 +39,9 @@ pub struct PoolConfig {
     /// Who gets in; from version 3 on.
     #[serde(default, skip_serializing_if = "Access::is_empty")]
     pub access: Access,
+    /// From version 7 on.
+    #[serde(default, skip_serializing_if = "SnapshotRules::are_default")]
+    pub snapshot_rules: SnapshotRules,
 }
 
 const fn is_zero(number: &u32) -> bool {

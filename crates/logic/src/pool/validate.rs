@@ -187,9 +187,17 @@ fn fits_volume(volume: &Volume, known: &OptionDefinition, typed: &str, value: &s
         "defrag_throttle_option" if Level::parse(value).is_none() => Err(Refusal::BadValue(format!(
             "{typed} should be {{lazy|normal|aggressive}} or a number up to {PARALLEL_MAX}"
         ))),
+        "uss_dir" if !is_snapshot_directory(value) => Err(Refusal::BadValue(format!(
+            "{typed} must begin with a dot, and go on with 1 to 254 letters, digits, '-' or '_'"
+        ))),
         "boolean" | "parallel_readdir" | "uss" => must_be_boolean(known.key, value),
         _ => Ok(()),
     }
+}
+
+fn is_snapshot_directory(name: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    name.strip_prefix('.').is_some_and(|rest| (1..255).contains(&rest.len()) && rest.bytes().all(is_plain))
 }
 
 fn quorum_count(volume: &Volume, known: &OptionDefinition, value: &str) -> Result<(), Refusal> {

@@ -17,7 +17,7 @@ use super::v1::PoolConfig;
 /// The version assumed for programs and pools that state none.
 pub const FIRST: u32 = 1;
 /// The newest version that this program knows.
-pub const NEWEST: u32 = 6;
+pub const NEWEST: u32 = 7;
 
 impl Command {
     /// The lowest pool version whose log may hold this command.
@@ -28,7 +28,8 @@ impl Command {
             Self::ChangeAccess(_) => super::access::VERSION,
             Self::RotateKeys(_) => super::rotation::VERSION,
             Self::ChangeQuota { .. } => super::quota::VERSION,
-            Self::ChangeSnapshots { .. } => super::snapshot::VERSION,
+            Self::ChangeSnapshots { change, .. } => change.needs(),
+            Self::ConfigureSnapshots(_) => super::snapshot::FULL_VERSION,
             _ => FIRST,
         }
     }

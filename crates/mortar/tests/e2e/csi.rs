@@ -5,6 +5,7 @@ mod limits;
 mod node;
 mod requests;
 mod site;
+mod snapshots;
 mod two_nodes;
 
 use mortar_testkit::needs;
@@ -36,5 +37,12 @@ fn two_nodes_write_one_volume_while_their_drivers_are_killed() {
 fn a_claim_has_its_size_on_a_volume_with_quota() {
     if needs::met("a_claim_has_its_size_on_a_volume_with_quota", &needs::QUICK_LAB) {
         cluster::must(limits::are_kept());
+    }
+}
+
+#[test]
+fn a_claim_is_made_from_a_snapshot_and_from_another_claim() {
+    if needs::met("a_claim_is_made_from_a_snapshot_and_from_another_claim", &needs::QUICK_LAB) {
+        cluster::must(snapshots::are_copied());
     }
 }

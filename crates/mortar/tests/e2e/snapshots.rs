@@ -1,5 +1,8 @@
 //! Snapshots, through the commands and real mounts.
 
+mod restores;
+mod snaps;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -45,6 +48,14 @@ fn inside(lab: &Lab, server: &str, name: &str, line: &str) -> Result<String> {
     lab.host("kolab").ok_within(PATIENCE, &line).with_context(|| format!("in snapshot {name}"))
 }
 
+/// Waits until every brick with contents holds every snapshot.
+fn all_are_held(lab: &Lab) -> Result<()> {
+    let status = || lab.host("gfs1").ok("mortar snapshot status");
+    let is_whole = || status().is_ok_and(|said| said.lines().skip(1).all(|line| line.ends_with("yes")));
+    ensure!(wait::until(PATIENCE, is_whole), "{}{}", status()?, cluster::logs(lab.host("gfs1")));
+    Ok(())
+}
+
 fn epochs_are_gone(lab: &Lab) -> Result<()> {
     let left = || lab.host("gfs1").ok("ls /srv/gfs/*/.glusterfs/mortar/past | grep '^[0-9]'; true");
     ensure!(wait::until(PATIENCE, || left().is_ok_and(|left| left.is_empty())), "epochs stay: {}", left()?);
@@ -61,7 +72,7 @@ fn a_snapshot_is_one_moment_on_every_holder_through_growth_and_a_power_cut() {
 fn chain() -> Result<()> {
     let lab = volume(2, "replica 2 gfs{1,2}:/srv/gfs/a gfs{1,2}:/srv/gfs/b")?;
     let (kolab, script) = (lab.host("kolab"), lab.dir().join("chain.py"));
-    std::fs::write(&script, include_str!("chain.py"))?;
+    std::fs::write(&script, include_str!("snapshots/chain.py"))?;
     cluster::mount_at(&lab, "gfs2", "/mnt/v")?;
     kolab.ok("mkdir /mnt/v/chain && touch /mnt/v/chain/page")?;
     for (turn, host) in ["kolab", "gfs2"].into_iter().enumerate() {
@@ -115,8 +126,8 @@ fn chain() -> Result<()> {
 }
 
 #[test]
-fn a_brick_that_was_away_does_not_hold_the_snapshot_and_its_holder_may_not_leave() {
-    if needs::met("a_brick_that_was_away_does_not_hold_the_snapshot_and_its_holder_may_not_leave", &needs::LAB) {
+fn snapshots_outlast_the_absence_of_a_brick_and_the_exchange_of_all_disks() {
+    if needs::met("snapshots_outlast_the_absence_of_a_brick_and_the_exchange_of_all_disks", &needs::LAB) {
         must(away());
     }
 }
@@ -138,13 +149,17 @@ fn away() -> Result<()> {
     print()?;
     lab.host("gfs2").restore_power()?;
     cluster::start_daemon(lab.host("gfs2"))?;
-    cluster::healed(&lab, PATIENCE)?;
-    ensure!(inside(&lab, "gfs2", "alone", "sha1sum <image")? == alone);
-    let replace = "volume replace-brick imap0 gfs1:/srv/gfs/a gfs1:/srv/gfs/new commit force";
-    refuses(&lab, replace, "holds these snapshots: alone.")?;
-    gluster(&lab, "snapshot delete alone")?;
-    gluster(&lab, replace)?;
-    ensure!(inside(&lab, "gfs1", "both", "sha1sum <image")? == both, "the heal has changed the snapshot");
+    for host in ["gfs1", "gfs2"] {
+        cluster::healed(&lab, PATIENCE)?;
+        // It is refused until the other brick has copied the snapshots.
+        let replace = format!("gluster volume replace-brick imap0 {host}:/srv/gfs/{{a,new}} commit force");
+        let is_done = wait::until(PATIENCE, || lab.host("gfs1").ok(&replace).is_ok());
+        ensure!(is_done, "{host} is not replaced:\n{}", cluster::logs(lab.host("gfs1")));
+    }
+    all_are_held(&lab)?;
+    for (name, print) in [("both", both), ("alone", alone)] {
+        ensure!(inside(&lab, "gfs1", name, "sha1sum <image")? == print, "{name} has changed");
+    }
 
     kolab.ok("mount -t glusterfs gfs1:/snaps/both/imap0 /mnt/s")?;
     gluster(&lab, "snapshot delete both")?;
@@ -174,6 +189,11 @@ fn their_client() -> Result<()> {
     kolab.ok("echo more >>/mnt/v/user/anna/1. && rm -r /mnt/v/*")?;
     ensure!(inside(&lab, "gfs1", "s", &format!("cd link && {PRINT}"))? == before);
     inside(&lab, "gfs1", "s", "! touch user/new")?;
+
+    gluster(&lab, "volume set imap0 features.uss on")?;
+    snaps::comes_true(kolab, "test -d /mnt/v/.snaps")?;
+    ensure!(kolab.ok(&format!("cd /mnt/v/.snaps/s/user && {PRINT}"))? == before);
+    kolab.ok("cd /mnt/v && test \"$(ls -A)$(ls .snaps)\" = s && ! touch .snaps/s/new && cp -a .snaps/s/user .")?;
 
     says(gfs1, "gluster snapshot info volume imap0", "Description               : before the upgrade")?;
     says(gfs1, "gluster snapshot info s --xml", "<snapRemaining>254</snapRemaining>")?;

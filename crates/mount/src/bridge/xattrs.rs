@@ -11,19 +11,11 @@ use super::response::{Response, Result};
 use super::volume::Call;
 use crate::kernel::reply::{Answer, Body};
 
-const SELINUX: &str = "security.selinux";
-/// The name under which bricks list the SELinux label.
-const SELINUX_KEPT: &str = "trusted.glusterfs.selinux";
-
 /// Commands to a brick's lock table, given by asking for an xattr.
 const CLEAR_LOCKS_PREFIX: &str = "glusterfs.clrlk.";
 
 /// GlusterFS's client moves a file when this is set. Storing it would tell a script that the file has moved.
 const MIGRATE_DATA: &str = "trusted.distribute.migrate-data";
-
-/// Names that belong to bricks and translators: never listed.
-const HIDDEN_PREFIXES: [&str; 6] =
-    ["glusterfs.", "trusted.glusterfs.", "trusted.gfid", "trusted.afr.", "trusted.mortar.", "trusted.pgfid."];
 
 /// Names whose change by hand would break the volume (`posix-helpers.c`, `afr-inode-write.c`, `dht-common.c`).
 const GUARDED_PREFIXES: [&str; 6] = [
@@ -55,7 +47,7 @@ impl Served {
             // Bricks of GlusterFS let any user who may read the file clear other users' locks.
             _ if !is_root && key.starts_with(CLEAR_LOCKS_PREFIX) => Err(Errno::EPERM),
             keys::XATTR_ACL_ACCESS | keys::XATTR_ACL_DEFAULT if !self.acl => Err(Errno::EOPNOTSUPP),
-            SELINUX if !self.selinux => Err(Errno::ENODATA),
+            keys::XATTR_SELINUX if !self.selinux => Err(Errno::ENODATA),
             _ => Ok(()),
         }
     }
@@ -63,7 +55,7 @@ impl Served {
     fn settable(self, key: &str) -> Result<()> {
         match key {
             keys::XATTR_ACL_ACCESS | keys::XATTR_ACL_DEFAULT if !self.acl => Err(Errno::EOPNOTSUPP),
-            SELINUX if !self.selinux => Err(Errno::EOPNOTSUPP),
+            keys::XATTR_SELINUX if !self.selinux => Err(Errno::EOPNOTSUPP),
             MIGRATE_DATA => Err(Errno::EOPNOTSUPP),
             _ if GUARDED_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => Err(Errno::EPERM),
             _ => Ok(()),
@@ -73,8 +65,8 @@ impl Served {
     fn listed(self, key: &str, is_root: bool) -> bool {
         match key {
             keys::XATTR_ACL_ACCESS | keys::XATTR_ACL_DEFAULT => self.acl,
-            SELINUX => self.selinux,
-            _ if HIDDEN_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => false,
+            keys::XATTR_SELINUX => self.selinux,
+            _ if keys::XATTR_HIDDEN_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => false,
             _ => is_root || !key.starts_with("trusted."),
         }
     }
@@ -117,7 +109,7 @@ impl Xattrs<'_> {
     pub(super) async fn list(&self, size: u32) -> Result<Response> {
         let dict = self.fetch(None).await?.unwrap_or_default();
         let mut names = Vec::new();
-        for key in dict.keys().map(|key| if key == SELINUX_KEPT { SELINUX } else { key }) {
+        for key in dict.keys().map(|key| if key == keys::XATTR_SELINUX_KEPT { keys::XATTR_SELINUX } else { key }) {
             if !self.served.listed(key, is_root(self.call.ctx)) {
                 continue;
             }
@@ -183,13 +175,13 @@ mod tests {
     #[test]
     fn acls_and_labels_are_there_only_where_they_are_served() {
         let (all, none) = (Served { acl: true, selinux: true }, Served { acl: false, selinux: false });
-        for key in [keys::XATTR_ACL_ACCESS, keys::XATTR_ACL_DEFAULT, SELINUX] {
+        for key in [keys::XATTR_ACL_ACCESS, keys::XATTR_ACL_DEFAULT, keys::XATTR_SELINUX] {
             assert_eq!((all.gettable(key, false), all.settable(key), all.listed(key, false)), (Ok(()), Ok(()), true));
             assert_eq!(none.settable(key), Err(Errno::EOPNOTSUPP));
             assert!(!none.listed(key, true));
         }
         assert_eq!(none.gettable(keys::XATTR_ACL_ACCESS, true), Err(Errno::EOPNOTSUPP));
-        assert_eq!(none.gettable(SELINUX, true), Err(Errno::ENODATA));
+        assert_eq!(none.gettable(keys::XATTR_SELINUX, true), Err(Errno::ENODATA));
     }
 
     #[test]

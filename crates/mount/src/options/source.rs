@@ -132,9 +132,8 @@ fn split_volume(volume: &str) -> Option<(String, Option<String>)> {
     if first.is_empty() {
         return None;
     }
-    if first == "snaps" {
-        return Some((format!("{slash}{name}"), None));
-    }
+    let end_of_snapshot = name.match_indices('/').nth(2).map_or(name.len(), |(at, _)| at);
+    let (first, rest) = if first == "snaps" { name.split_at(end_of_snapshot) } else { (first, rest) };
     let subdir = rest.trim_matches('/');
     let subdir = (!subdir.is_empty()).then(|| format!("/{subdir}"));
     Some((format!("{slash}{first}"), subdir))

@@ -1,6 +1,7 @@
 //! The life of a mount's process: it forks into the background, connects to the volume, mounts and serves it, and ends
 //! on umount(8) or a signal.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, PipeReader, PipeWriter, Write};
 use std::path::PathBuf;
@@ -11,6 +12,7 @@ use mortar_api::status::Mount;
 use mortar_client::getspec::{self, GetspecError, VolfileServer};
 use mortar_client::{BrickClient, ConnectError};
 use mortar_rpc::Endpoint;
+use mortar_snapshot::snaps::{Snaps, SnapsSource};
 use mortar_sys::daemon::{Side, fork};
 use mortar_types::fop::Lookup;
 use mortar_types::{Context, Errno, Fops, Gfid, Pid, keys};
@@ -216,8 +218,10 @@ async fn serve_until_unmounted(options: &Options, mut ready: Ready) -> Result<()
     let locks = HeldLocks::new(volume.top());
     let top = WriteBehind::new(Arc::clone(&locks) as Arc<dyn Fops>, move || switch.window_bytes());
     let (attachment, wishes) = (attachment(options), options.wishes());
+    let patient =
+        Patience::new(Arc::clone(&top) as Arc<dyn Fops>, locks, goes_on_waiting(&volume.switch, options.is_hard));
     let running = Running::start(
-        Patience::new(Arc::clone(&top) as Arc<dyn Fops>, locks, goes_on_waiting(&volume.switch, options.is_hard)),
+        with_snaps(patient, &volume.switch, options),
         Gfid::ROOT,
         &options.directory,
         &attachment,
@@ -263,6 +267,32 @@ async fn serve_until_unmounted(options: &Options, mut ready: Ready) -> Result<()
     top.all_done().await;
     switch.graph().leave().await;
     Ok(result?)
+}
+
+fn endpoint(server: &str, port: u16) -> Endpoint {
+    // With `--volfile-server-transport=unix` the server is the path of a socket.
+    if server.starts_with('/') {
+        Endpoint::Unix(server.into())
+    } else {
+        Endpoint::Host { host: server.to_owned(), port }
+    }
+}
+
+/// Adds `.snaps` for the times at which the volume has `features.uss`.
+fn with_snaps(volume: Arc<dyn Fops>, switch: &Arc<Switch>, options: &Options) -> Arc<dyn Fops> {
+    let Source::Volume { servers, .. } = &options.source else { return volume };
+    let (named, port, graphs, switch) = (servers.clone(), options.port, Arc::clone(switch), Arc::clone(switch));
+    // The servers that were named may have died since.
+    let servers = move || {
+        let graph = graphs.graph();
+        let hosts = graph.volfile().volumes.iter().filter_map(|section| section.option("remote-host"));
+        let hosts: BTreeSet<&str> = hosts.filter(|host| !named.iter().any(|it| it == host)).collect();
+        named.iter().map(String::as_str).chain(hosts).map(|server| endpoint(server, port)).collect()
+    };
+    let graph = switch.graph();
+    let name = graph.volfile().top().map(|top| top.name.clone()).unwrap_or_default();
+    let source = SnapsSource { volume: name, servers: Box::new(servers), options: graph.options().clone() };
+    Snaps::new(volume, source, move || switch.graph().snapshot_directory())
 }
 
 /// Whether a caller goes on waiting for bricks. The mount's own requests, which have no pid, do not wait.
@@ -314,15 +344,7 @@ impl OpenedVolume {
             options.process_name.as_ref().map_or_else(|| "fuse".to_owned(), |name| format!("fuse.{name}"));
         let (server, text, mut graph_options) = match &options.source {
             Source::Volume { servers, volfile_id, subdir } => {
-                let endpoint = |server: &String| {
-                    // With `--volfile-server-transport=unix` the server is the path of a socket.
-                    if server.starts_with('/') {
-                        Endpoint::Unix(server.into())
-                    } else {
-                        Endpoint::Host { host: server.clone(), port: options.port }
-                    }
-                };
-                let servers = servers.iter().map(endpoint).collect();
+                let servers = servers.iter().map(|server| endpoint(server, options.port)).collect();
                 let asked = getspec::GetspecOptions {
                     timeout: options.wait.min(Duration::from_secs(10)),
                     heartbeat: true,

@@ -90,6 +90,9 @@ metrics! {
     DISK_INODES_FREE = Gauge "mortar_brick_disk_inodes_free" ["volume", "brick"] "Inodes that are left.";
     LIMIT_USED = Gauge "mortar_limit_used_ratio" ["volume", "subject", "unit"]
         "How much of its hard limit a folder, user or group has used; only for the 100 fullest that are beyond their soft limits.";
+    SNAPSHOTS = Gauge "mortar_snapshots" ["volume"] "How many snapshots the volume has.";
+    SNAPSHOT_AGE = Gauge "mortar_snapshot_age_seconds" ["volume"] "How old the volume's newest snapshot is.";
+    SNAPSHOT_BYTES = Gauge "mortar_snapshot_bytes" ["volume"] "What all snapshots take of the volume's space.";
 
     HEAL_PENDING = Gauge "mortar_heal_pending" ["volume"] "What this node's heal daemon has left to heal.";
     HEAL_SPLIT_BRAIN = Gauge "mortar_heal_split_brain" ["volume"] "What of that is in split-brain and waits for a person.";

@@ -127,7 +127,7 @@ impl Departure<'_> {
             (true, _) => Ok(None),
             (false, true) => Ok(Some(format!("{what} They may be lost; see 'snapshot status'."))),
             (false, false) => {
-                let advice = "Copy what you need from them and delete them, or add 'accept-loss' to the command.";
+                let advice = "Wait until 'snapshot status' shows that the other bricks have copied them, delete them, or add 'accept-loss' to the command.";
                 Err(Error::new(ErrorKind::Conflict, format!("{what} {advice}")))
             }
         }

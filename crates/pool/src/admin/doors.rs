@@ -88,7 +88,7 @@ pub(super) async fn open_at_first_start(node: &Node, volume: &Volume) -> Result<
     )))
 }
 
-async fn set_door(node: &Node, volume: &str, opening: Option<Opening>) -> Result<(), Error> {
+pub(super) async fn set_door(node: &Node, volume: &str, opening: Option<Opening>) -> Result<(), Error> {
     node.change_access(AccessChange::SetDoor { volume: volume.to_owned(), opening }).await
 }
 

@@ -39,7 +39,17 @@ struct AskEarlierUse {
 }
 internal_operation!(AskEarlierUse, "internal/contents/earlier-use" -> EarlierUse);
 
+/// Whether a directory is missing or has no entries. Members of pool version 7 know it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct AskIsVacant {
+    pub(super) path: String,
+}
+internal_operation!(AskIsVacant, "internal/contents/is-vacant" -> bool);
+
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
+    let router = route(router, |_, AskIsVacant { path }| {
+        read(path.into(), None, |path| Ok(!path.try_exists()? || path.read_dir()?.next().is_none()))
+    });
     let router = route(router, |_, AskTestimony { volume, path, suspects }| {
         read(path.into(), Some(volume), move |brick| contents::testimony(brick, &suspects))
     });

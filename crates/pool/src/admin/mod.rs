@@ -17,7 +17,7 @@
 //! | `brick_maintenance` | clearing locks, rotating logs |
 //! | `heal`, `rebalance` | commands for heald and for rebalances, and their progress |
 //! | `status`, `profile`, `observe` | what runs where; what bricks have counted; the pool's status and history |
-//! | `quota`, `snapshot` | limits on folders, and their sizes; snapshots |
+//! | `quota`, `snapshot`, `snapshot_copy` | limits on folders, and their sizes; snapshots; their restores and clones |
 //! | `version` | the nodes' programs, the pool's version, saving the configuration |
 //! | `hooks` | the admin's scripts on all members around a change |
 
@@ -45,6 +45,7 @@ mod replace_node;
 mod rotation;
 mod routing;
 mod snapshot;
+mod snapshot_copy;
 mod status;
 mod strangers;
 mod switch;
@@ -63,7 +64,8 @@ pub(crate) use listener::{PeerListener, serve_peers, serve_unix};
 pub(crate) use quota::change as change_quota;
 pub(crate) use rotation::keep_keys;
 use routing::REQUEST_BYTES_MAX;
-pub(crate) use volume_locks::VolumeLocks;
+pub(crate) use snapshot::create as create_snapshot;
+pub(crate) use volume_locks::{VolumeLocks, under_lock};
 
 use crate::mortard::Mortard;
 
@@ -90,6 +92,6 @@ fn api_routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     let router =
         trail::routes(doors::routes(clients::routes(rotation::routes(bricks::routes(rebalance::routes(router))))));
     let router = heal::routes(options::routes(volume::routes(status::routes(peer::routes(quota::routes(router))))));
-    let router = snapshot::routes(router);
+    let router = snapshot::routes(snapshot_copy::routes(router));
     profile::routes(observe::routes(brick_maintenance::routes(replace_node::routes(version::routes(router)))))
 }

@@ -1,37 +1,35 @@
 //! The commands of `snapshot`.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
 
 use axum::Router;
 use mortar_api::snapshot::{
-    ActivateSnapshot, CreateSnapshot, DeleteSnapshots, Holdings, ListSnapshots, ListedSnapshot, Selection,
-    SnapshotBrick, SnapshotList,
+    ActivateSnapshot, ChangeList, ConfigureSnapshots, CreateSnapshot, DeleteSnapshots, DiffSnapshots, Holdings,
+    ListSnapshots, ListedSnapshot, PathChange, SNAPSHOTS_MAX, Selection, SnapshotBrick, SnapshotList, SnapshotSettings,
+    VolumeSnapshotSettings,
 };
 use mortar_api::volume::BrickRef;
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::snapshot::{Snapshot, SnapshotChange};
-use mortar_logic::pool::{Command, PoolConfig, Volume, check};
-use mortar_types::calendar::CivilTime;
-use tokio::time::Instant;
-use uuid::Uuid;
+use mortar_logic::pool::snapshot::{Snapshot, SnapshotChange, SnapshotLimits};
+use mortar_logic::pool::{Command, PoolConfig, Volume};
 
-use super::departure::named;
 use super::routing::route;
-use super::volume_locks::{Scope, locked};
+use super::under_lock;
 use crate::members::node::{Node, refusal_error};
 use crate::mortard::Mortard;
-use crate::snapshots::{AskOfSnapshots, cut, holdings};
+use crate::snapshots::{self, AskOfSnapshots, changes, holdings, listed, measured, until_followed};
 
-/// How long a command waits until the bricks follow it, and how often it looks.
-const FOLLOWED_WITHIN: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The changes in one answer.
+const PAGE_CHANGES: usize = 5000;
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
-    let router = locked(router, |it: &CreateSnapshot| Scope::of(&it.volume, []), create);
+    let router = route(router, |mortard, request: CreateSnapshot| async move { create(&mortard.node, request).await });
     let router = route(router, |mortard, request: ListSnapshots| async move { list(&mortard.node, &request).await });
     let router =
         route(router, |mortard, request: DeleteSnapshots| async move { delete(&mortard.node, &request).await });
+    let router =
+        route(router, |mortard, request: ConfigureSnapshots| async move { configure(&mortard.node, request).await });
+    let router = route(router, |mortard, request: DiffSnapshots| async move { diff(&mortard, &request).await });
     route(router, |mortard, request: ActivateSnapshot| async move { activate(&mortard.node, &request).await })
 }
 
@@ -39,49 +37,40 @@ pub(super) fn internal_routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortar
     route(router, |mortard, request: AskOfSnapshots| async move { Ok(request.here(&mortard.node).await) })
 }
 
-fn command(volume: &Volume, change: SnapshotChange) -> Command {
-    Command::ChangeSnapshots { volume: volume.name.clone(), change }
+pub(super) fn find<'a>(state: &'a PoolConfig, name: &str) -> Result<(&'a Volume, &'a Snapshot), Error> {
+    state.snapshot(name).map_err(|refusal| refusal_error(&refusal.into()))
 }
 
-async fn create(mortard: Arc<Mortard>, request: CreateSnapshot) -> Result<SnapshotList, Error> {
-    let (node, view) = (&mortard.node, mortard.node.view());
-    let volume = Node::find_volume(&view.state, &request.volume)?;
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    let CivilTime { year, month, day, hour, minute, second, .. } = CivilTime::from_seconds(now.as_secs());
-    let stamp = format!("_GMT-{year}.{month:02}.{day:02}-{hour:02}.{minute:02}.{second:02}");
-    let created_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-    let mut snapshot = Snapshot {
-        name: request.name + if request.no_timestamp { "" } else { &stamp },
-        id: Uuid::new_v4(),
-        // By the clock, so that it is also higher than that of a snapshot which bricks have and the pool has not recorded.
-        number: created_ms.max(volume.snapshots.last + 1),
-        created_ms,
-        description: request.description,
-        sets: volume.subvolumes(),
-        is_active: false,
-    };
-    let adding = |snapshot: &Snapshot| command(volume, SnapshotChange::Add { snapshot: snapshot.clone() });
-    check(&view.state, &adding(&snapshot)).map_err(|refusal| refusal_error(&refusal))?;
-    node.write(command(volume, SnapshotChange::Prepare)).await?;
-    let taken = cut::take(node, volume, snapshot.number).await?;
-    snapshot.number = taken.number;
-    if let Err(error) = node.write(adding(&snapshot)).await {
-        // After other errors the command may still take effect.
-        if matches!(error.kind, ErrorKind::Conflict | ErrorKind::Invalid | ErrorKind::NotFound) {
-            cut::abandon(node, volume, snapshot.number).await;
+pub(crate) async fn create(node: &Arc<Node>, request: CreateSnapshot) -> Result<SnapshotList, Error> {
+    let (own, volume) = (Arc::clone(node), request.volume.clone());
+    let creating = async move {
+        let mut answer = snapshots::create(&own, request).await?;
+        if let Some(new) = answer.snapshots.first().filter(|new| new.origin.is_admin()) {
+            let warning = heed_soft_limit(&own, new).await;
+            answer.warnings.extend(warning);
         }
-        return Err(error);
-    }
-    let warning =
-        |(at, why): (usize, String)| format!("{} does not hold the snapshot: {why}.", named(&volume.bricks[at]));
-    let listed = ListedSnapshot { of_volume: volume.snapshots.kept.len() + 1, ..listed(volume, &snapshot) };
-    Ok(SnapshotList { snapshots: vec![listed], warnings: taken.left_out.into_iter().map(warning).collect() })
+        Ok(answer)
+    };
+    under_lock(node, &volume, creating).await
 }
 
-fn listed(volume: &Volume, snapshot: &Snapshot) -> ListedSnapshot {
-    let Snapshot { name, id, created_ms, description, is_active, .. } = snapshot.clone();
-    let (volume, of_volume) = (volume.name.clone(), volume.snapshots.kept.len());
-    ListedSnapshot { name, id, volume, description, created_ms, is_active, of_volume, bricks: Vec::new() }
+/// Deletes the oldest snapshot that an admin has taken, if the rules say so. Returns a note for the admin.
+async fn heed_soft_limit(node: &Node, new: &ListedSnapshot) -> Option<String> {
+    let view = node.view();
+    let (state, volume) = (&view.state, view.state.volumes.get(&new.volume)?);
+    let mut older = volume.snapshots.kept.iter().filter(|it| it.id != new.id && it.origin.is_admin());
+    let oldest = older.find(|it| !state.is_being_restored(it)).filter(|_| state.snapshot_rules.auto_delete);
+    Some(match oldest {
+        _ if volume.snapshots.kept.len() <= state.snapshot_limits(volume).soft as usize => return None,
+        None => format!(
+            "Soft-limit of volume ({}) is reached. Snapshot creation is not possible once hard-limit is reached.",
+            volume.name
+        ),
+        Some(oldest) => match snapshots::delete(node, volume, &[oldest]).await {
+            Ok(()) => format!("Snapshot {} is deleted, because auto-delete is on.", oldest.name),
+            Err(error) => format!("Snapshot {} is not deleted, although auto-delete is on: {error}", oldest.name),
+        },
+    })
 }
 
 /// The volumes that have snapshots of the selection, with these.
@@ -91,7 +80,7 @@ fn selected<'a>(state: &'a PoolConfig, of: &Selection) -> Result<Vec<(&'a Volume
         Selection::All => state.volumes.values().map(all).collect(),
         Selection::Volume(name) => vec![all(Node::find_volume(state, name)?)],
         Selection::Name(name) => {
-            let (volume, snapshot) = state.snapshot(name).map_err(|refusal| refusal_error(&refusal.into()))?;
+            let (volume, snapshot) = find(state, name)?;
             vec![(volume, vec![snapshot])]
         }
     };
@@ -103,6 +92,7 @@ async fn list(node: &Node, request: &ListSnapshots) -> Result<SnapshotList, Erro
     let (view, mut answer) = (node.view(), SnapshotList::default());
     for (volume, snapshots) in selected(&view.state, &request.of)? {
         let held = if request.with_bricks { holdings(node, volume).await } else { Vec::new() };
+        let space = if request.with_space { measured(node, volume).await } else { Vec::new() };
         for snapshot in snapshots {
             let bricks = bricks_of(volume, snapshot, &held);
             let mut sets = bricks.chunk_by(|one, other| one.replica_set == other.replica_set);
@@ -111,10 +101,24 @@ async fn list(node: &Node, request: &ListSnapshots) -> Result<SnapshotList, Erro
                     .warnings
                     .push(format!("A replica set has lost its part of {}. Delete that snapshot.", snapshot.name));
             }
-            answer.snapshots.push(ListedSnapshot { bricks, ..listed(volume, snapshot) });
+            answer.snapshots.push(ListedSnapshot {
+                bricks,
+                frees_bytes: frees(volume, snapshot, &space),
+                ..listed(&view.state, volume, snapshot)
+            });
         }
     }
     Ok(answer)
+}
+
+/// The sum over the replica sets of the most that a holder would free.
+fn frees(volume: &Volume, snapshot: &Snapshot, measured: &[Result<Holdings, String>]) -> Option<u64> {
+    let of_set = |set: usize| {
+        let told =
+            measured.get(volume.set_of(set * volume.layout.set_len()))?.iter().flatten().flat_map(|it| &it.frees);
+        told.filter(|(number, _)| *number == snapshot.number).map(|(_, bytes)| *bytes).max()
+    };
+    (0..snapshot.sets).map(of_set).sum()
 }
 
 fn bricks_of(volume: &Volume, snapshot: &Snapshot, held: &[Result<Holdings, String>]) -> Vec<SnapshotBrick> {
@@ -132,32 +136,76 @@ fn bricks_of(volume: &Volume, snapshot: &Snapshot, held: &[Result<Holdings, Stri
 async fn delete(node: &Node, request: &DeleteSnapshots) -> Result<SnapshotList, Error> {
     let (view, mut answer) = (node.view(), SnapshotList::default());
     for (volume, snapshots) in selected(&view.state, &request.of)? {
-        let ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
-        node.write(command(volume, SnapshotChange::Delete { ids })).await?;
-        until_followed(node, volume, |brick| snapshots.iter().all(|it| !brick.held.contains(&it.number))).await;
-        answer.snapshots.extend(snapshots.iter().map(|snapshot| listed(volume, snapshot)));
+        snapshots::delete(node, volume, &snapshots).await?;
+        answer.snapshots.extend(snapshots.iter().map(|snapshot| listed(&view.state, volume, snapshot)));
     }
     Ok(answer)
 }
 
 async fn activate(node: &Node, request: &ActivateSnapshot) -> Result<SnapshotList, Error> {
     let (view, ActivateSnapshot { name, is_active, force }) = (node.view(), request.clone());
-    let (volume, snapshot) = view.state.snapshot(&name).map_err(|refusal| refusal_error(&refusal.into()))?;
+    let (volume, snapshot) = find(&view.state, &name)?;
     if snapshot.is_active == is_active && !force {
         let state = if is_active { "activated" } else { "deactivated" };
         return Err(Error::new(ErrorKind::Conflict, format!("Snapshot {name} is already {state}.")));
     }
-    node.write(command(volume, SnapshotChange::Activate { id: snapshot.id, is_active })).await?;
+    let change = SnapshotChange::Activate { id: snapshot.id, is_active };
+    node.write(Command::ChangeSnapshots { volume: volume.name.clone(), change }).await?;
     let number = &snapshot.number;
     until_followed(node, volume, |brick| brick.active.contains(number) == (is_active && brick.held.contains(number)))
         .await;
-    Ok(SnapshotList { snapshots: vec![ListedSnapshot { is_active, ..listed(volume, snapshot) }], warnings: Vec::new() })
+    Ok(SnapshotList {
+        snapshots: vec![ListedSnapshot { is_active, ..listed(&view.state, volume, snapshot) }],
+        warnings: Vec::new(),
+    })
 }
 
-/// Waits until all bricks that answer have read their new volfiles, or for [`FOLLOWED_WITHIN`].
-async fn until_followed(node: &Node, volume: &Volume, has_followed: impl Fn(&Holdings) -> bool) {
-    let until = Instant::now() + FOLLOWED_WITHIN;
-    while !holdings(node, volume).await.iter().flatten().all(&has_followed) && Instant::now() < until {
-        tokio::time::sleep(LOOK_EVERY).await;
+async fn configure(node: &Node, request: ConfigureSnapshots) -> Result<SnapshotSettings, Error> {
+    if !request.only_asks() {
+        node.write(Command::ConfigureSnapshots(request.clone())).await?;
     }
+    let view = node.view();
+    let volumes = match &request.volume {
+        Some(name) => vec![Node::find_volume(&view.state, name)?],
+        None => view.state.volumes.values().collect(),
+    };
+    let of = |volume: &Volume| {
+        let (own, SnapshotLimits { hard, soft }) = (&volume.snapshots, view.state.snapshot_limits(volume));
+        VolumeSnapshotSettings {
+            name: volume.name.clone(),
+            hard_limit: own.hard_limit.unwrap_or(SNAPSHOTS_MAX),
+            effective_hard_limit: hard,
+            soft_limit: soft,
+            schedule: own.schedule,
+        }
+    };
+    Ok(SnapshotSettings { pool: view.state.snapshot_rules, volumes: volumes.into_iter().map(of).collect() })
+}
+
+async fn diff(mortard: &Mortard, request: &DiffSnapshots) -> Result<ChangeList, Error> {
+    let (view, last) = (mortard.node.view(), &mortard.observer.snapshots.changes);
+    let (volume, to) = find(&view.state, &request.to)?;
+    let from = request.from.as_ref().map(|name| find(&view.state, name)).transpose()?;
+    if let Some((of, from)) = from.filter(|(of, from)| of.id != volume.id || from.number > to.number) {
+        let why = if of.id == volume.id { "Name the older one first" } else { "They are of different volumes" };
+        return Err(Error::new(
+            ErrorKind::Invalid,
+            format!("{} cannot be compared with {}. {why}.", from.name, to.name),
+        ));
+    }
+    let (from, key) = (from.map(|(_, from)| from), (from.map(|(_, from)| from.id), to.id));
+    let known = last.lock().take_if(|(known, _)| *known == key);
+    let all: Arc<[PathChange]> = match known {
+        Some((_, all)) => all,
+        None => {
+            let diff = changes::between(&mortard.node, volume, from, to).await?;
+            tokio::task::spawn_blocking(move || diff.changes().into()).await.map_err(Error::internal)?
+        }
+    };
+    let rest = all.get(request.skip..).unwrap_or_default();
+    let (changes, is_complete) = (rest.iter().take(PAGE_CHANGES).cloned().collect(), rest.len() <= PAGE_CHANGES);
+    if !is_complete {
+        *last.lock() = Some((key, all));
+    }
+    Ok(ChangeList { changes, is_complete })
 }

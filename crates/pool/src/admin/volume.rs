@@ -54,7 +54,7 @@ const fn layout_of(layout: api::Layout) -> VolumeLayout {
     }
 }
 
-const fn api_layout(layout: VolumeLayout) -> api::Layout {
+pub(super) const fn api_layout(layout: VolumeLayout) -> api::Layout {
     match layout {
         VolumeLayout::Distribute => api::Layout::Distribute,
         VolumeLayout::Replicate { replica, arbiter } => api::Layout::Replicate { replica, arbiter },
@@ -62,7 +62,7 @@ const fn api_layout(layout: VolumeLayout) -> api::Layout {
     }
 }
 
-async fn create(mortard: Arc<Mortard>, request: api::Create) -> Result<api::Changed, Error> {
+pub(super) async fn create(mortard: Arc<Mortard>, request: api::Create) -> Result<api::Changed, Error> {
     let node = &mortard.node;
     if matches!(request.layout, api::Layout::Disperse { .. }) {
         let message = "Mortar has no erasure coding: it could neither mount nor heal a dispersed volume. Use 'replica 3', or \

@@ -118,6 +118,15 @@ where
     })
 }
 
+/// As [`hold`], for work on a volume that gets no new brick.
+pub(crate) async fn under_lock<T: Send + 'static>(
+    node: &Arc<Node>,
+    volume: &str,
+    work: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> Result<T, Error> {
+    hold(Arc::clone(node), Scope::of(volume, []), Box::pin(work)).await
+}
+
 /// Runs `work` under the lock. Once begun, it runs to its end even if the caller goes away, as after Ctrl-C.
 ///
 /// # Errors

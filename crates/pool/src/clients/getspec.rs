@@ -4,6 +4,7 @@ use std::path::Path;
 
 use mortar_logic::pool::snapshot::Snapshot;
 use mortar_logic::pool::{PoolConfig, Volume};
+use mortar_logic::snapshot::catalog;
 use mortar_types::Errno;
 
 use crate::volgen::{self, Surroundings, Trust, brick_volfile_id};
@@ -31,6 +32,13 @@ pub(crate) fn volfile(state: &PoolConfig, key: &str, trust: Trust, data_dir: &Pa
             "snaps" => {
                 let (volume, snapshot) = active_snapshot(state, name).ok_or(Errno::ENOENT)?;
                 Ok(volgen::snapshot(volume, snapshot, trust))
+            }
+            catalog::SERVICE => Ok(volgen::snaps::catalog(named(name)?).ok_or(Errno::ENOENT)?.to_string()),
+            "view" => {
+                let [name, id, number] = name.split('/').collect::<Vec<_>>()[..] else { return Err(Errno::ENOENT) };
+                let (volume, number) = (named(name)?, number.parse().map_err(|_| Errno::ENOENT)?);
+                let index = volume.bricks.iter().position(|brick| brick.brick_id == id);
+                for_trusted(index.map(|index| volgen::view(volume, index, number)))
             }
             "shd" => for_trusted(volgen::self_heal_daemon(named(name)?)),
             "rebalance" => for_trusted(volgen::rebalance(named(name)?)),

@@ -15,6 +15,7 @@
 
 mod address_rules;
 mod callbacks;
+mod claim_snapshots;
 mod claims;
 pub(crate) mod door;
 pub(crate) mod getspec;

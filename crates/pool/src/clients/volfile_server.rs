@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use mortar_api::access::Rights;
 use mortar_logic::guard;
 use mortar_logic::pool::{PoolConfig, Volume, fence};
-use mortar_logic::snapshot::split_view_name;
+use mortar_logic::snapshot::{SNAPD_SUFFIX, catalog, split_view_name};
 use mortar_rpc::Procedure;
 use mortar_rpc::server::{Connection, IncomingCall, Options, Peer, Program, Response, Service, Session};
 use mortar_rpc::tls::{Acceptor, LogPosition};
@@ -30,7 +30,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::clients::callbacks::FETCHSPEC;
-use crate::clients::claims;
 use crate::clients::door::{self, TurnedAway, WaitingRoom};
 use crate::clients::getspec;
 use crate::clients::gluster_quorum::GlusterClients;
@@ -38,6 +37,7 @@ use crate::clients::portmap::{FIRST_HEARD, FIRST_START, Portmap, Registration};
 use crate::clients::socket_owner;
 use crate::clients::thin_arbiter::{self, Answered, ThinArbiter};
 use crate::clients::witness;
+use crate::clients::{claim_snapshots, claims};
 use crate::members::node::Node;
 use crate::members::raft::View;
 use crate::members::resolve;
@@ -161,7 +161,8 @@ impl VolfileServer {
                 (GetspecReply { op_ret: -1, op_errno: errno.0, ..GetspecReply::default() }, xdata)
             }
         };
-        let is_secured = getspec::mounted(&view.state, &request.key).is_some_and(|it| view.state.access.is_secured(it));
+        let mounted = getspec::mounted(&view.state, catalog::volume_of_key(&request.key).unwrap_or(&request.key));
+        let is_secured = mounted.is_some_and(|it| view.state.access.is_secured(it));
         if is_secured && asked.contains(keys::HAS_KEY) && !xdata.contains(keys::NEEDS_TLS) {
             xdata.set(keys::MEMBER_KEYS, Value::str(guard::list(view.state.member_keys().values())));
             let as_of = LogPosition { pool: self.node.peers.pool_id(), index: view.applied_index };
@@ -194,13 +195,19 @@ impl VolfileServer {
         }
         let rights = || guarded.and_then(|volume| state.guard(volume)?.judge(&visitor)).map(|pass| pass.rights());
         let only_reads = || rights().is_some_and(|rights| rights.read_only);
+        let has_all_rights = rights().is_none_or(|rights| rights == Rights::default());
+        let permit_root = async |volume| {
+            let is_root =
+                trust == Trust::Trusted || has_all_rights && claims::admits_root(node, volume, &client.peer).await;
+            if is_root { Ok(volume) } else { Err(Errno::EPERM) }
+        };
         if let Some(words) = key.strip_prefix(claims::SERVICE) {
-            let volume = concerned.filter(|volume| volume.has_quota()).ok_or(Errno::ENOENT)?;
-            let has_all_rights = rights().is_none_or(|rights| rights == Rights::default());
-            if trust == Trust::Untrusted && !(has_all_rights && claims::admits_root(node, volume, &client.peer).await) {
-                return Err(Errno::EPERM.into());
-            }
+            let volume = permit_root(concerned.filter(|volume| volume.has_quota()).ok_or(Errno::ENOENT)?).await?;
             return Ok(Box::pin(claims::answer(node, &self.rounds, volume, words, &client.peer)).await?);
+        }
+        if let Some(words) = key.strip_prefix(claim_snapshots::SERVICE) {
+            let volume = permit_root(concerned.ok_or(Errno::ENOENT)?).await?;
+            return Ok(Box::pin(claim_snapshots::answer(node, volume, words, &client.peer)).await?);
         }
         if let Some(words) = key.strip_prefix(witness::SERVICE) {
             // A client that changes nothing has no reason to fence a brick.
@@ -210,7 +217,7 @@ impl VolfileServer {
             return Ok(Box::pin(witness::answer(node, words, trust, &client.peer)).await?);
         }
         let knows_witness = asked.get_i64(KNOWS_WITNESS) == Some(1);
-        let text = match getspec::mounted(state, key) {
+        let mut text = match getspec::mounted(state, key) {
             Some(volume) if !knows_witness && fence::is_used(volume) => {
                 let can_ask = thin_arbiter::suits(volume, asked) && !only_reads();
                 Box::pin(self.for_glusterfs(state, volume, client, can_ask)).await
@@ -218,7 +225,14 @@ impl VolfileServer {
             Some(volume) if !knows_witness => volgen::client_without_witness(volume, trust),
             _ => getspec::volfile(state, key, trust, &node.paths.data)?,
         };
-        let Some(volume) = concerned.filter(|_| asked.contains(keys::HAS_KEY)) else { return Ok(text) };
+        if let Some(volume) = getspec::mounted(state, key) {
+            // A client whose daemon dies gets the next volfile from another, and with it another snapd.
+            let own = volume.bricks.iter().find(|brick| brick.node == node.uuid() && !brick.reset);
+            let snapd = own.or_else(|| volume.bricks.first()).filter(|_| !knows_witness);
+            text = volgen::snaps::add(text, volume, snapd).ok_or(Errno::EIO)?;
+        }
+        let is_volfile = !key.starts_with(&format!("{}/", catalog::SERVICE));
+        let Some(volume) = concerned.filter(|_| is_volfile && asked.contains(keys::HAS_KEY)) else { return Ok(text) };
         let key_file = (trust == Trust::Trusted).then(|| node.paths.host_key());
         Ok(volgen::keys::for_client(&text, state, volume, key_file.as_deref()).ok_or(Errno::EIO)?)
     }
@@ -257,7 +271,8 @@ impl VolfileServer {
         if let Some(volume) = path.strip_prefix(volgen::THIN_ARBITER_PREFIX) {
             return self.arbiter.port_for(volume);
         }
-        let (local, (path, _snapshot)) = (self.node.peers.local(), split_view_name(path));
+        let (local, (path, _snapshot)) =
+            (self.node.peers.local(), split_view_name(path.trim_end_matches(SNAPD_SUFFIX)));
         let expected = {
             let view = self.view.borrow();
             view.state.volumes.values().flat_map(|volume| &volume.bricks).any(|b| b.node == local && b.path == path)

@@ -57,7 +57,7 @@ impl Node {
     ///
     /// # Errors
     /// When some members do not know that version, or only the admin may raise it.
-    pub(super) async fn version_to_raise(&self, command: &Command) -> Result<Option<u32>, Error> {
+    pub(crate) async fn version_to_raise(&self, command: &Command) -> Result<Option<u32>, Error> {
         let (needed, view) = (command.needs(), self.view());
         // In the usual case no member is asked. The caller that proposes `RaiseVersion` has checked the members
         // already.

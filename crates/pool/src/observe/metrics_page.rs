@@ -62,6 +62,13 @@ fn pool(page: &mut Page, node: &Node, status: &PoolStatus) {
             page.add(names::CLOCK_AHEAD, &[&member.name], ahead as f64 / 1000.0);
         }
     }
+    for (name, snapshots) in status.volumes.iter().filter_map(|it| Some((&*it.name, it.snapshots.as_ref()?))) {
+        page.add(names::SNAPSHOTS, &[name], snapshots.count as f64);
+        page.add(names::SNAPSHOT_BYTES, &[name], snapshots.bytes as f64);
+        if let Some(newest_ms) = snapshots.newest_ms {
+            page.add(names::SNAPSHOT_AGE, &[name], status.taken_ms.saturating_sub(newest_ms) as f64 / 1000.0);
+        }
+    }
     let view = node.view();
     page.add(names::POOL_QUORUM, &[], flag(node.freshness().quorum));
     page.add(names::POOL_LEADER, &[], flag(node.metrics().current_leader == Some(node.uuid())));

@@ -70,6 +70,7 @@ pub(crate) struct Observer {
     reports: Mutex<HashMap<Uuid, Remembered>>,
     /// Members whose names resolve to public addresses.
     public: RwLock<Vec<Uuid>>,
+    pub(crate) snapshots: crate::snapshots::SnapshotWork,
 }
 
 #[derive(Clone)]
@@ -139,6 +140,8 @@ impl Observer {
             program: env!("CARGO_PKG_VERSION").to_owned(),
             log_trouble: node.out_of_log(),
             unreached: others.filter_map(|member| Some((*member, node.peers.trouble(*member)?))).collect(),
+            schedule_failures: self.snapshots.schedule_failures.lock().clone(),
+            restores: self.snapshots.written_volumes(),
             ..report
         }
     }

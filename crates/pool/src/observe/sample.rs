@@ -219,6 +219,7 @@ impl BrickSampler {
             doubts: Vec::new(),
             accuses: false,
             filling: observed.filling.clone(),
+            past: observed.past.clone(),
         };
         let name = format!("{}:{}", brick.host, brick.path);
         let pid = self.running.map(|(pid, _)| pid);

@@ -22,10 +22,10 @@ const SYNCED_WITHIN: Duration = Duration::from_secs(100);
 const HELD_WITHIN: Duration = PAUSE_MAX.saturating_sub(Duration::from_millis(200));
 
 /// A snapshot that is on the disks of its holders.
-pub(crate) struct Taken {
-    pub(crate) number: u64,
+pub(super) struct Taken {
+    pub(super) number: u64,
     /// The places of the bricks with contents that do not hold it, with the reasons.
-    pub(crate) left_out: Vec<(usize, String)>,
+    pub(super) left_out: Vec<(usize, String)>,
 }
 
 struct Cut<'a> {
@@ -36,17 +36,24 @@ struct Cut<'a> {
     absent: Vec<Option<String>>,
 }
 
-/// `first`: the lowest number that the snapshot may get.
+/// The caller has the volume's lock.
 ///
 /// # Errors
 /// A replica set has no brick that can hold it.
-pub(crate) async fn take(node: &Node, volume: &Volume, first: u64) -> Result<Taken, Error> {
+pub(super) async fn take(node: &Node, volume: &Volume) -> Result<Taken, Error> {
+    let mut held = holdings(node, volume).await;
+    // By the clock, so that it is also higher than an unrecorded one on a brick that does not answer now.
+    let newest = held.iter().flatten().filter_map(|brick| brick.held.last().copied()).max();
+    let first = mortar_sys::clock::now_ms().max(newest.unwrap_or(0).max(volume.snapshots.last) + 1);
     let mut cut = Cut { node, volume, number: first, absent: Vec::new() };
     loop {
         let is_last = cut.number + 1 == first + ATTEMPTS;
         // A brick that was too slow gets a second chance, and then the others go on without it.
         if !is_last {
-            cut.absent = holdings(node, volume).await.into_iter().map(Result::err).collect();
+            if cut.number > first {
+                held = holdings(node, volume).await;
+            }
+            cut.absent = held.iter().map(|brick| brick.as_ref().err().cloned()).collect();
         }
         match cut.hold().await {
             Ok(sets) if is_last || sets.iter().all(|set| !set.is_unsettled) => return cut.begin(&sets).await,
@@ -62,8 +69,8 @@ pub(crate) async fn take(node: &Node, volume: &Volume, first: u64) -> Result<Tak
     }
 }
 
-/// Has the bricks drop a snapshot that the pool will not record. One that misses this does so at the next snapshot.
-pub(crate) async fn abandon(node: &Node, volume: &Volume, number: u64) {
+/// Has the bricks drop a snapshot that the pool will not record. One that misses this is told again by the leader.
+pub(super) async fn abandon(node: &Node, volume: &Volume, number: u64) {
     let tell = |brick| ask_brick(node, (volume, brick), SnapshotQuestion::Abandon { number }, ANSWERED_WITHIN);
     join_all(volume.bricks.iter().map(tell).collect::<Vec<_>>()).await;
 }

@@ -82,6 +82,14 @@ pub fn snapshot(volume: &Volume, snapshot: &Snapshot, trust: Trust) -> String {
     graph.text()
 }
 
+/// The volfile of a process of the pool that asks one brick about a snapshot.
+pub(crate) fn view(volume: &Volume, index: usize, number: u64) -> String {
+    let (mut graph, path) = (Graph::default(), view_name(&volume.bricks[index].path, number));
+    graph.push(brick_client(volume, index, Trust::Trusted).with("remote-subvolume", path));
+    graph.set_plain_options(&Values::new(volume));
+    graph.text()
+}
+
 fn client_graph(volume: &Volume, trust: Trust) -> Graph {
     let mut graph = Graph::default();
     let clusters = clients_and_clusters(&mut graph, volume, trust);

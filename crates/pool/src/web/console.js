@@ -119,7 +119,7 @@ let sizes = {};
 const isSeen = (volume) => volume.bricks.some((brick) => brick.online);
 
 function facts(volume) {
-  const { room, rates, job } = volume;
+  const { room, rates, job, snapshots } = volume;
   const fact = (name, ...value) => make("div", {}, make("dt", {}, name), make("dd", {}, ...value));
   const used = room && room.bytes_total - room.bytes_free;
   const share = room && used / Math.max(room.bytes_total, 1);
@@ -129,7 +129,14 @@ function facts(volume) {
     fact("Read and written", isSeen(volume) ? `${speed(rates.read_bytes_per_s)}, ${speed(rates.written_bytes_per_s)}` : "unknown"),
     fact("Operations", isSeen(volume) ? `${plain.format(rates.operations_per_s)}/s${rates.p99_us ? `, 99 % within ${time(rates.p99_us)}` : ""}` : "unknown"),
     fact("Heal", healing(volume)),
+    snapshots && fact("Snapshots", kept(snapshots)),
     job && fact(job.kind === "remove-brick" ? "Removing bricks" : "Rebalance", moving(job)));
+}
+
+function kept({ count, newest_ms, bytes: taken, schedule }) {
+  const counts = Object.entries(schedule).filter(([, number]) => number).map(([period, number]) => `${number} ${period}`);
+  const held = count ? `${count} in ${bytes(taken)}, the newest ${span(Math.max(status.taken_ms - newest_ms, 0) / 1000)} old` : "none yet";
+  return counts.length ? `${held}; keeps ${counts.join(", ")}` : held;
 }
 
 function healing({ heal, bricks, copies }) {

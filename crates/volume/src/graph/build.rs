@@ -130,7 +130,9 @@ impl Plan {
         }
         let Self { volfile, options, wiring, .. } = self;
         let window_bytes = window_bytes(&volfile);
-        Ok(Graph { top, volfile, window_bytes, options, wiring, bricks, sets, layers })
+        let snaps = volfile.volumes.iter().find(|section| section.kind == "features/snapview-client");
+        let snapshot_directory = snaps.map(|it| it.option("snapshot-directory").unwrap_or(".snaps").to_owned().into());
+        Ok(Graph { top, volfile, window_bytes, snapshot_directory, options, wiring, bricks, sets, layers })
     }
 }
 

@@ -127,6 +127,7 @@ pub struct Graph {
     pub top: Arc<dyn Fops>,
     volfile: Volfile,
     window_bytes: usize,
+    snapshot_directory: Option<bytes::Bytes>,
     options: GraphOptions,
     wiring: Option<Arc<dyn Wiring>>,
     bricks: Vec<Arc<BrickClient>>,
@@ -176,6 +177,15 @@ impl Graph {
     /// for.
     pub const fn window_bytes(&self) -> usize {
         self.window_bytes
+    }
+
+    /// The name that stands for `.snaps`, if the volume shows its snapshots (`features.uss`).
+    pub fn snapshot_directory(&self) -> Option<bytes::Bytes> {
+        self.snapshot_directory.clone()
+    }
+
+    pub const fn options(&self) -> &GraphOptions {
+        &self.options
     }
 
     pub const fn volfile(&self) -> &Volfile {

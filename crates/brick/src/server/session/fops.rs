@@ -8,7 +8,9 @@ use mortar_logic::replicate::roster::UnknownCopies;
 use mortar_observe::metrics::Operations;
 use mortar_rpc::server::{IncomingCall, Response, Room};
 use mortar_types::fop::{AckReply, DictReply, Fgetxattr, Fsetxattr, Getxattr, Ipc};
-use mortar_types::{Belief, Context, Dict, Effect, Errno, Fd, FopKind, Gfid, Outcome, Reply, Request, Value, keys};
+use mortar_types::{
+    Belief, Context, Dict, Effect, Errno, Fd, FopKind, Fops, Gfid, Outcome, Reply, Request, Value, keys,
+};
 use mortar_wire::fop;
 use mortar_wire::xdr::Writer;
 
@@ -18,7 +20,7 @@ use crate::server::file_usage::Use;
 use crate::server::handshake::AdmittedClient;
 use crate::server::moves::MoveStep;
 use crate::server::sequence::perform_all;
-use crate::server::{connection_name, outdated};
+use crate::server::{Root, connection_name, outdated};
 
 /// A number that real clients sent in the past; a real brick answers that it does not understand the call.
 const COMPOUND: u32 = 49;
@@ -110,8 +112,7 @@ impl ClientSession {
         mut request: Request,
     ) -> Outcome<Reply> {
         if let Some(view) = &bound.view {
-            check_gfids(&mut request)?;
-            return view.call(ctx, request).await;
+            return Box::pin(read_view(&**view, bound.root, ctx, request)).await;
         }
         if let Some(reply) = self.answer_here(&request) {
             return Ok(reply);
@@ -153,11 +154,7 @@ impl ClientSession {
         let opened = opened_gfid(&request);
         let open_flags = if let Request::Open(open) = &request { Some(open.flags) } else { None };
         let is_dir = matches!(request, Request::Opendir(_));
-        let listed = match &request {
-            Request::Readdir(r) => Some(r.gfid),
-            Request::Readdirp(r) => Some(r.gfid),
-            _ => None,
-        };
+        let listed = listed_gfid(&request);
         let taken = match &request {
             Request::Read(read) if Room::is_large(read.size as usize) => {
                 Some(self.brick.room.clone().take(read.size as usize).await)
@@ -347,6 +344,25 @@ fn check_gfids(request: &mut Request) -> Result<(), Errno> {
     let mut is_missing = false;
     request.for_each_gfid(|gfid| is_missing |= gfid.is_null());
     if is_missing { Err(Errno::EINVAL) } else { Ok(()) }
+}
+
+async fn read_view(view: &dyn Fops, root: Root, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+    check_gfids(&mut request)?;
+    if root.is_whole() {
+        return view.call(ctx, request).await;
+    }
+    if root.is_left_by(&request) {
+        return Err(Errno::ENODATA.into());
+    }
+    root.enter(&mut request);
+    let listed = listed_gfid(&request);
+    let mut reply = view.call(ctx, request).await?;
+    root.leave(listed, &mut reply);
+    Ok(reply)
+}
+
+fn listed_gfid(request: &Request) -> Option<Gfid> {
+    request.gfid().filter(|_| matches!(request, Request::Readdir(_) | Request::Readdirp(_)))
 }
 
 fn opened_gfid(request: &Request) -> Option<Gfid> {

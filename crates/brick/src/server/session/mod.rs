@@ -396,6 +396,11 @@ fn is_background(bound: &AdmittedClient) -> bool {
     bound.trusted && BACKGROUND.contains(&&bound.process_name[..])
 }
 
+/// Whether a trusted process of this name works for the pool, and not for an application.
+pub(super) fn is_of_pool(process_name: &str) -> bool {
+    BACKGROUND.contains(&process_name) || process_name == LEAD
+}
+
 fn answer(reply: &impl Message) -> Response {
     let mut out = Writer::new();
     reply.encode(&mut out);

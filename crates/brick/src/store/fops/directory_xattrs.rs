@@ -5,7 +5,7 @@ use mortar_sys::{Loc, Result, xattr};
 use mortar_types::keys::{SYNC_BACKEND_XATTRS, XATTR_ACL_ACCESS, XATTR_ACL_DEFAULT};
 use mortar_types::{Context, Dict, key};
 
-use crate::store::fops::xattrs::{SELINUX_KEPT, Xattrs};
+use crate::store::fops::xattrs::Xattrs;
 use crate::tree::inode::Inode;
 
 /// What distribute keeps alike on all subvolumes, beside `user.*`. The times are merged.
@@ -14,7 +14,7 @@ const SYNCED: [&str; 5] = [
     XATTR_ACL_DEFAULT,
     "trusted.glusterfs.quota.limit-set",
     "trusted.glusterfs.quota.limit-objects",
-    SELINUX_KEPT,
+    mortar_types::keys::XATTR_SELINUX_KEPT,
 ];
 
 impl Xattrs<'_> {

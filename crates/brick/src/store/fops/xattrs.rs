@@ -12,6 +12,7 @@ use mortar_types::keys::{
     FILLING, IATT_IN_XATTR, SET_CTIME_MDATA, XATTR_ACL_ACCESS, XATTR_ACL_DEFAULT, XATTR_GFID, XATTR_GFID2PATH_PREFIX,
     XATTR_MDATA, XATTR_VOLUME_ID,
 };
+use mortar_types::keys::{XATTR_SELINUX, XATTR_SELINUX_KEPT};
 use mortar_types::{Context, Dict, Errno, Iatt, Mdata, Outcome, Pid, Value, key};
 
 use crate::store::fops::former_contents::OldFiles;
@@ -27,11 +28,6 @@ use crate::tree::permission::{Want, is_privileged};
 use crate::tree::{acl_text, attributes, mdata, permission};
 
 const IO_STATS_DUMP: &str = "trusted.io-stats-dump";
-
-/// A client's SELinux label, and the name under which bricks keep it (`features/selinux`): under its own it would be the label by
-/// which this host decides who may touch the brick's file.
-const SELINUX: &str = "security.selinux";
-pub(super) const SELINUX_KEPT: &str = "trusted.glusterfs.selinux";
 
 const FLAG_CREATE: u32 = 1;
 const FLAG_REPLACE: u32 = 2;
@@ -166,7 +162,7 @@ impl Xattrs<'_> {
             return Err(Errno::ENODATA.into());
         }
         let value = match xattr::get(loc, &key::to_bytes(kept_name(name))) {
-            Ok(None) if name == SELINUX && !labels_files() => {
+            Ok(None) if name == XATTR_SELINUX && !labels_files() => {
                 xattr::get(loc, name.as_bytes()).ok().flatten().ok_or(Errno::ENODATA)?
             }
             Ok(value) => value.ok_or(Errno::ENODATA)?,
@@ -253,7 +249,7 @@ fn list_all(ctx: &Context, loc: Loc<'_>) -> Outcome<DictReply> {
     let (mut dict, mut len) = (Dict::new(), 0);
     for name in xattr::list(loc)?.iter() {
         let key = &*key::of_bytes(name);
-        let is_of_host = key == SELINUX && labels_files() || is_acl_of_xfs(name);
+        let is_of_host = key == XATTR_SELINUX && labels_files() || is_acl_of_xfs(name);
         if !is_visible(ctx, key) || is_of_host || key == XATTR_GFID || key == XATTR_VOLUME_ID {
             continue;
         }
@@ -285,11 +281,11 @@ fn permit_xattr(ctx: &Context, loc: Loc<'_>, name: &str) -> Result<()> {
 }
 
 pub(crate) fn kept_name(name: &str) -> &str {
-    if name == SELINUX { SELINUX_KEPT } else { name }
+    if name == XATTR_SELINUX { XATTR_SELINUX_KEPT } else { name }
 }
 
 /// Whether this host labels files itself. If it does not, a stored `security.selinux` is a client's label, written by a
-/// brick that did not keep labels under [`SELINUX_KEPT`].
+/// brick that did not keep labels under [`XATTR_SELINUX_KEPT`].
 fn labels_files() -> bool {
     static LABELS: LazyLock<bool> = LazyLock::new(|| Path::new("/sys/fs/selinux/enforce").exists());
     *LABELS

@@ -8,6 +8,7 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use mortar_sys::at::OpenFlags;
 use mortar_sys::file::AllocFlags;
@@ -81,12 +82,16 @@ pub(super) struct Epoch {
     /// Held while they are listed.
     is_listed: Mutex<bool>,
     maps: Mutex<HashMap<Gfid, Arc<RangeSet<u64>>>>,
+    /// Counts changes of its records.
+    changes: AtomicU64,
+    /// Nothing reads it before the file system is synced, so its records need no sync of their own.
+    is_incoming: bool,
 }
 
 impl Epoch {
     pub(super) fn new(number: u64, folder: OwnedFd, order: Order) -> Self {
-        let (recorded, is_listed, maps) = Default::default();
-        Self { number, folder, order, recorded, is_listed, maps }
+        let (recorded, is_listed, maps, changes) = Default::default();
+        Self { number, folder, order, recorded, is_listed, maps, changes, is_incoming: false }
     }
 
     /// In an empty folder.
@@ -94,6 +99,31 @@ impl Epoch {
         RecordKind::ALL.iter().try_for_each(|kind| at::mkdir(folder.as_fd(), kind.folder(), 0o700))?;
         let epoch = Self::new(number, folder, order);
         epoch.settle(b".").map(|()| epoch)
+    }
+
+    /// In an empty folder, for a heal.
+    pub(super) fn incoming(number: u64, folder: OwnedFd) -> Result<Self> {
+        Ok(Self { is_incoming: true, ..Self::make(number, folder, Order::Kept)? })
+    }
+
+    pub(super) const fn is_incoming(&self) -> bool {
+        self.is_incoming
+    }
+
+    fn sync_data(&self, file: BorrowedFd<'_>) -> Result<()> {
+        if self.is_incoming { Ok(()) } else { file::fdatasync(file) }
+    }
+
+    /// Differs from an earlier result if the records take other space than then.
+    pub(super) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Relaxed)
+    }
+
+    /// The space of the inode's records of one kind.
+    pub(super) fn bytes(&self, kind: RecordKind, gfid: Gfid) -> Result<u64> {
+        let of = |path: &[u8]| Ok(unless_missing(at::stat(self.fd(), path))?.map_or(0, |it| it.st_blocks as u64 * 512));
+        let files = if kind == RecordKind::Ranges { &[DATA, MAP][..] } else { &[] };
+        files.iter().map(|name| of(&kind.path_in(gfid, name))).chain([of(&kind.path(gfid))]).sum()
     }
 
     fn fd(&self) -> BorrowedFd<'_> {
@@ -108,6 +138,7 @@ impl Epoch {
     /// To be called when the inode has got a record.
     fn note(&self, kind: RecordKind, gfid: Gfid) -> Result<()> {
         self.recorded.lock().iter_mut().for_each(|recorded| _ = recorded.insert(gfid));
+        self.changes.fetch_add(1, Ordering::Relaxed);
         self.settle(kind.folder())
     }
 
@@ -119,9 +150,13 @@ impl Epoch {
     pub(super) fn gfids(&self) -> Result<HashSet<Gfid>> {
         let mut gfids = HashSet::new();
         for kind in RecordKind::ALL {
-            gfids.extend(self.list(kind.folder())?.iter().filter_map(|name| parse_gfid(name)));
+            gfids.extend(self.gfids_of(kind)?);
         }
         Ok(gfids)
+    }
+
+    pub(super) fn gfids_of(&self, kind: RecordKind) -> Result<Vec<Gfid>> {
+        Ok(self.list(kind.folder())?.iter().filter_map(|name| parse_gfid(name)).collect())
     }
 
     /// Prepares [`Self::may_have`]. The caller holds no inode's lock, because this may take seconds.
@@ -160,6 +195,7 @@ impl Epoch {
     pub(super) fn drop_records(&self, kind: RecordKind, gfid: Gfid) -> Result<()> {
         let path = kind.path(gfid);
         self.maps.lock().remove(&gfid);
+        self.changes.fetch_add(1, Ordering::Relaxed);
         let removed = match kind {
             RecordKind::Inode | RecordKind::End => at::unlink(self.fd(), &path),
             RecordKind::Names | RecordKind::Ranges => {
@@ -229,6 +265,13 @@ impl Epoch {
     pub(super) fn end_with_file(&self, gfid: Gfid, dir: BorrowedFd<'_>, path: &[u8]) -> Result<()> {
         at::rename(dir, path, self.fd(), &RecordKind::End.path(gfid))?;
         self.note(RecordKind::End, gfid)
+    }
+
+    /// Makes the file of an inode that leaves the brick in an incoming epoch, for the caller to fill.
+    pub(super) fn end_with_new_file(&self, gfid: Gfid, size: u64) -> Result<OwnedFd> {
+        debug_assert!(self.is_incoming, "no reader may see the file before it is filled");
+        let new = at::open(self.fd(), &RecordKind::End.path(gfid), OpenFlags::WRONLY | OpenFlags::CREATE, 0o600)?;
+        file::truncate(new.as_fd(), size).map(|()| new)
     }
 
     /// Says that the records have all there is of the inode.
@@ -310,7 +353,7 @@ impl Epoch {
             return Ok(Arc::default());
         };
         // A process that was killed may have left an entry that is not on the disk.
-        file::fdatasync(map.as_fd())?;
+        self.sync_data(map.as_fd())?;
         let bytes = file::read_at(map.as_fd(), 0, Loc::Fd(map.as_fd()).stat()?.st_size as usize)?;
         let entries = bytes.as_chunks::<MAP_ENTRY_BYTES>().0.iter().map(|entry| u128::from_be_bytes(*entry));
         let ranges = entries.map(|entry| (entry >> 64) as u64..entry as u64).filter(|range| !range.is_empty());
@@ -332,8 +375,19 @@ impl Epoch {
         at::open(self.fd(), &RecordKind::Ranges.path_in(gfid, DATA), OpenFlags::RDWR, 0)
     }
 
-    /// Copies ranges from the same offsets of a file. The data is on the disk before the map names it.
+    /// Copies ranges from the same offsets of a file.
     pub(super) fn save_ranges(&self, gfid: Gfid, from: BorrowedFd<'_>, new: &[Range<u64>]) -> Result<()> {
+        self.fill_ranges(gfid, new, |data, range| copy(from, data, range.clone()))
+    }
+
+    /// Has `fill` write each range into [`Self::data`]. The data is on the disk before the map names it.
+    pub(super) fn fill_ranges(
+        &self,
+        gfid: Gfid,
+        new: &[Range<u64>],
+        fill: impl Fn(BorrowedFd<'_>, &Range<u64>) -> Result<()>,
+    ) -> Result<()> {
+        self.changes.fetch_add(1, Ordering::Relaxed);
         let (mut ranges, folder) = (self.ranges(gfid)?, RecordKind::Ranges.path(gfid));
         let open = |name| {
             at::open(self.fd(), &RecordKind::Ranges.path_in(gfid, name), OpenFlags::RDWR | OpenFlags::CREATE, 0o600)
@@ -346,15 +400,15 @@ impl Epoch {
         if ranges.is_empty() {
             self.settle(&folder)?;
         }
-        let copied = new.iter().try_for_each(|range| copy(from, data.as_fd(), range.clone()));
+        let copied = new.iter().try_for_each(|range| fill(data.as_fd(), range));
         // A truncation that fails would otherwise leave the disk full.
         copied.inspect_err(|_| new.iter().for_each(|range| punch(data.as_fd(), range)))?;
-        file::fdatasync(data.as_fd())?;
+        self.sync_data(data.as_fd())?;
         self.maps.lock().remove(&gfid);
         let entries: Vec<u8> = new.iter().flat_map(|it| [it.start, it.end]).flat_map(u64::to_be_bytes).collect();
         let length = Loc::Fd(map.as_fd()).stat()?.st_size.unsigned_abs();
         write_all(map.as_fd(), length - length % MAP_ENTRY_BYTES as u64, &entries)?;
-        file::fdatasync(map.as_fd())?;
+        self.sync_data(map.as_fd())?;
         Arc::make_mut(&mut ranges).extend(new.iter().cloned());
         self.remember(gfid, ranges);
         Ok(())
@@ -386,6 +440,6 @@ fn copy(from: BorrowedFd<'_>, to: BorrowedFd<'_>, Range { mut start, end }: Rang
     Ok(())
 }
 
-fn write_all(to: BorrowedFd<'_>, offset: u64, bytes: &[u8]) -> Result<()> {
+pub(super) fn write_all(to: BorrowedFd<'_>, offset: u64, bytes: &[u8]) -> Result<()> {
     if file::write_at(to, offset, bytes)? < bytes.len() { Err(Errno::ENOSPC) } else { Ok(()) }
 }

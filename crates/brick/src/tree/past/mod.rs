@@ -9,6 +9,9 @@
 //! saving    the steps before a change
 //! reading   a thing as it was at a snapshot
 //! merging   what becomes of the records of a deleted snapshot
+//! telling   answers about the time between two snapshots; `links` finds an inode's names for them
+//! healing   copies a snapshot from another brick
+//! space     what deleting a snapshot would free
 //! ```
 //!
 //! All records of an inode, and of the names in a directory, are made, moved and read under [`Inode::past`]. That lock
@@ -18,10 +21,14 @@
 //! [`Inode::past`]: crate::tree::inode::Inode::past
 
 mod epoch;
+mod healing;
+mod links;
 mod merging;
 mod reading;
 mod record;
 mod saving;
+mod space;
+mod telling;
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
@@ -36,14 +43,20 @@ use mortar_types::{Errno, Gfid};
 use parking_lot::Mutex;
 
 use epoch::Epoch;
+pub(crate) use healing::heal;
+pub(crate) use links::LinkFinder;
 pub(crate) use merging::merge_deleted;
 pub(crate) use reading::Moment;
 pub(crate) use record::{InodeRecord, is_saved_xattr};
 pub(crate) use saving::Saved;
+pub(crate) use space::{measure, measured_bytes};
+pub(crate) use telling::Teller;
 
 const FOLDER: &[u8] = b".glusterfs/mortar/past";
 /// A symbolic link whose text is the format's number and the volume's id.
 const LABEL: &[u8] = b".glusterfs/mortar/past/label";
+/// The epoch that a heal is filling.
+const INCOMING: &[u8] = b".glusterfs/mortar/past/incoming";
 const FORMAT: &str = "1";
 /// Ends the name of an epoch whose snapshot is on the disk, and not deleted.
 const HELD: &str = ".held";
@@ -69,6 +82,16 @@ impl Chain {
         self.epochs.iter().rposition(|(_, standing)| *standing != Standing::Deleted)
     }
 
+    /// The epochs from the last one before `number` up to `until`; `None` unless all are held, and `number` is missing.
+    fn around(&self, number: u64, until: u64) -> Option<Vec<Arc<Epoch>>> {
+        let next = self.epochs.partition_point(|(epoch, _)| epoch.number < number);
+        let last = self.epochs.iter().position(|(epoch, _)| epoch.number == until).filter(|last| *last >= next)?;
+        let around = self.epochs[next.saturating_sub(1)..=last].iter();
+        around
+            .map(|(it, standing)| (*standing == Standing::Held && it.number != number).then(|| Arc::clone(it)))
+            .collect()
+    }
+
     fn standing(&self, number: u64) -> Option<Standing> {
         self.epochs.iter().find(|(epoch, _)| epoch.number == number).map(|(_, standing)| *standing)
     }
@@ -83,6 +106,7 @@ pub(crate) struct Past {
     /// Held while the chain and the names of its folders change.
     changing: Mutex<()>,
     is_merging: AtomicBool,
+    space: space::SpaceBook,
 }
 
 impl Past {
@@ -101,12 +125,16 @@ impl Past {
                     chain.epochs.push((Arc::new(epoch), standing));
                 }
                 chain.epochs.sort_by_key(|(epoch, _)| epoch.number);
+                if at::stat(root.as_fd(), INCOMING).is_ok() {
+                    // Otherwise the next heal removes it.
+                    let _ = throw_away(root.as_fd(), INCOMING);
+                }
             }
             Some(found) if found.starts_with(format!("{FORMAT} ").as_bytes()) => discard(root.as_fd())?,
             Some(_) => return Err(Errno::EPROTO),
         }
-        let (changing, is_merging) = Default::default();
-        Ok(Self { root, volume, order, chain: ArcSwap::from_pointee(chain), changing, is_merging })
+        let (changing, is_merging, space) = Default::default();
+        Ok(Self { root, volume, order, chain: ArcSwap::from_pointee(chain), changing, is_merging, space })
     }
 
     /// Whether changes must be saved.
@@ -182,14 +210,26 @@ impl Past {
         Ok(())
     }
 
+    /// Makes [`INCOMING`] the epoch of a snapshot. EAGAIN: the epochs are no longer those `around` it.
+    fn insert(&self, number: u64, around: &[Arc<Epoch>]) -> Result<()> {
+        let (_changing, root) = (self.changing.lock(), self.root.as_fd());
+        let mut chain = Chain::clone(&self.chain.load());
+        let numbers = |epochs: &[Arc<Epoch>]| epochs.iter().map(|epoch| epoch.number).collect::<Vec<_>>();
+        let now = around.last().and_then(|until| chain.around(number, until.number));
+        if now.is_none_or(|now| numbers(&now) != numbers(around)) {
+            return Err(Errno::EAGAIN);
+        }
+        let epoch = Arc::new(Epoch::new(number, at::open_dir(root, INCOMING)?, self.order));
+        at::rename(root, INCOMING, root, &path(number, Standing::Held))?;
+        let place = chain.epochs.partition_point(|(epoch, _)| epoch.number < number);
+        chain.epochs.insert(place, (epoch, Standing::Held));
+        self.chain.store(Arc::new(chain));
+        file::fsync(at::open_dir(root, FOLDER)?.as_fd())
+    }
+
     /// Forgets a deleted epoch, and removes the records that it still has.
     fn remove(&self, number: u64, brick: &std::path::Path) -> Result<()> {
-        for standing in [Standing::Deleted, Standing::Held] {
-            match std::fs::remove_dir_all(brick.join(&*String::from_utf8_lossy(&path(number, standing)))) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(Errno::from_io(&error)),
-                _ => {}
-            }
-        }
+        [Standing::Deleted, Standing::Held].into_iter().try_for_each(|it| remove_folder(brick, &path(number, it)))?;
         let _changing = self.changing.lock();
         let mut chain = Chain::clone(&self.chain.load());
         chain.epochs.retain(|(epoch, _)| epoch.number != number);
@@ -200,9 +240,18 @@ impl Past {
 
 /// Throws away the past of a brick that does not run. Its records are of no use without the tree.
 pub(crate) fn discard(root: BorrowedFd<'_>) -> Result<()> {
+    throw_away(root, FOLDER)
+}
+
+fn throw_away(root: BorrowedFd<'_>, folder: &[u8]) -> Result<()> {
     unless_there(at::mkdir(root, DISCARDED, 0o700))?;
     let to = [DISCARDED, b"/", Gfid::random().to_string().as_bytes()].concat();
-    unless_missing(at::rename(root, FOLDER, root, &to)).map(drop)
+    unless_missing(at::rename(root, folder, root, &to)).map(drop)
+}
+
+fn remove_folder(brick: &std::path::Path, folder: &[u8]) -> Result<()> {
+    let removed = std::fs::remove_dir_all(brick.join(&*String::from_utf8_lossy(folder)));
+    unless_missing(removed.map_err(|error| Errno::from_io(&error))).map(drop)
 }
 
 fn label(volume: Gfid) -> Vec<u8> {

@@ -1,8 +1,8 @@
 //! Inodes, names and contents as they were at a snapshot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
 use mortar_sys::at::OpenFlags;
@@ -14,6 +14,7 @@ use super::epoch::{Epoch, Former, RecordKind};
 use super::record::InodeRecord;
 use super::{Standing, unless_missing};
 use crate::tree::Tree;
+use crate::tree::handle_path::HIDDEN_DIR;
 use crate::tree::open_files::open_place;
 use crate::tree::resolve::{Node, gfid_of};
 
@@ -29,6 +30,14 @@ struct History {
     epochs: Vec<Arc<Epoch>>,
     /// What they lack is in the brick's tree.
     is_living: bool,
+}
+
+/// What the records between two snapshots say of an inode.
+#[derive(Default)]
+pub(super) struct Trail {
+    /// It has left the brick, or has come to it.
+    pub(super) is_broken: bool,
+    pub(super) ranges: RangeSet<u64>,
 }
 
 impl Moment<'_> {
@@ -93,6 +102,12 @@ impl Moment<'_> {
         })
     }
 
+    /// As [`Self::name`], for bytes that may be no name.
+    pub(super) fn target(self, parent: Gfid, name: &[u8]) -> Result<Former<Gfid>> {
+        let is_own = parent.is_root() && name == HIDDEN_DIR;
+        EntryName::new(name.to_vec()).ok().filter(|_| !is_own).map_or(Ok(None), |name| self.name(parent, &name))
+    }
+
     /// Bytes of a file, within its size at the snapshot.
     pub(crate) fn contents(self, gfid: Gfid, wanted: Range<u64>) -> Result<Vec<u8>> {
         if wanted.is_empty() {
@@ -117,17 +132,78 @@ impl Moment<'_> {
             }
             let gaps: Vec<_> = found.gaps(&wanted).collect();
             if !gaps.is_empty() {
-                let open = || open_place(&self.living(gfid)?, OpenFlags::RDONLY);
-                let rest = match history.epochs.last().filter(|_| !history.is_living) {
-                    Some(last) => last.ended_file(gfid)?.ok_or(Errno::EIO)?,
-                    // The file may be parked between the two steps.
-                    None => unless_missing(open())?.map_or_else(open, Ok)?,
-                };
+                let rest = self.rest(gfid, &history)?;
                 for gap in gaps {
                     fill(rest.as_fd(), gap)?.then_some(()).ok_or(Errno::EIO)?;
                 }
             }
             Ok(bytes)
+        })
+    }
+
+    /// The file that has the bytes which no range has saved.
+    fn rest(self, gfid: Gfid, history: &History) -> Result<OwnedFd> {
+        let open = || open_place(&self.living(gfid)?, OpenFlags::RDONLY);
+        match history.epochs.last().filter(|_| !history.is_living) {
+            Some(last) => last.ended_file(gfid)?.ok_or(Errno::EIO),
+            // The file may be parked between the two steps.
+            None => unless_missing(open())?.map_or_else(open, Ok),
+        }
+    }
+
+    /// An offset in or at the end of `wanted`, before which the file had a hole.
+    pub(crate) fn hole_end(self, gfid: Gfid, wanted: Range<u64>) -> Result<u64> {
+        self.with(gfid, |history| {
+            let (mut end, mut saved) = (wanted.end, RangeSet::new());
+            let data_in = |from: OwnedFd, start: u64| match file::seek_data(from.as_fd(), start) {
+                Err(Errno::ENXIO) => Ok(u64::MAX),
+                found => found,
+            };
+            for epoch in &history.epochs {
+                let ranges = epoch.ranges(gfid)?;
+                if let Some(first) = ranges.overlapping(&wanted).next() {
+                    end = end.min(data_in(epoch.data(gfid)?, first.start.max(wanted.start))?);
+                }
+                saved.extend(ranges.overlapping(&(wanted.start..end.max(wanted.start + 1))).cloned());
+            }
+            match saved.gaps(&wanted).next().filter(|gap| gap.start < end) {
+                Some(gap) => Ok(end.min(data_in(self.rest(gfid, &history)?, gap.start)?)),
+                None => Ok(end),
+            }
+        })
+    }
+}
+
+/// The time until a later snapshot. A merge moves records into earlier epochs, so the later ones are read first.
+impl Moment<'_> {
+    /// Calls `read` with each epoch until a later snapshot, or without one with all.
+    pub(super) fn each_epoch(self, until: Option<u64>, mut read: impl FnMut(&Epoch) -> Result<()>) -> Result<()> {
+        let (past, numbers) = (&self.tree.past, self.number..until.unwrap_or(u64::MAX));
+        let chain = past.chain.load_full();
+        chain.epochs.iter().rev().filter(|(it, _)| numbers.contains(&it.number)).try_for_each(|(it, _)| read(it))?;
+        if past.holds(self.number) && until.is_none_or(|until| past.holds(until)) { Ok(()) } else { Err(Errno::EIO) }
+    }
+
+    /// At least the inodes that have changed.
+    pub(super) fn changed_inodes(self, until: u64) -> Result<BTreeSet<Gfid>> {
+        let mut gfids = BTreeSet::new();
+        self.each_epoch(Some(until), |epoch| epoch.gfids().map(|more| gfids.extend(more))).map(|()| gfids)
+    }
+
+    /// At least the names in a directory that have changed.
+    pub(super) fn changed_names(self, parent: Gfid, until: u64) -> Result<BTreeSet<Vec<u8>>> {
+        let mut names = BTreeSet::new();
+        self.each_epoch(Some(until), |epoch| epoch.names(parent).map(|more| names.extend(more))).map(|()| names)
+    }
+
+    pub(super) fn trail(self, gfid: Gfid, until: u64) -> Result<Trail> {
+        self.with(gfid, |history| {
+            let is_broken = !history.is_living && history.epochs.last().is_some_and(|last| last.number < until);
+            let mut ranges = RangeSet::new();
+            for epoch in history.epochs.iter().filter(|epoch| epoch.number < until) {
+                ranges.extend(epoch.ranges(gfid)?.iter().cloned());
+            }
+            if self.tree.past.holds(until) { Ok(Trail { is_broken, ranges }) } else { Err(Errno::EIO) }
         })
     }
 }

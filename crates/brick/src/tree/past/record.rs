@@ -9,7 +9,7 @@ use mortar_types::keys::{
 use mortar_types::{Errno, Gfid, Iatt, Timespec};
 
 use crate::tree::attributes::backend_iatt;
-use crate::tree::resolve::{is_dir, is_symlink};
+use crate::tree::resolve::{S_IFDIR, S_IFMT, S_IFREG, is_dir, is_symlink};
 use crate::tree::{Tree, mdata};
 
 /// The size of every directory, because that of the file system differs between copies.
@@ -21,7 +21,7 @@ pub(crate) struct InodeRecord {
     pub(crate) mode: u32,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
-    nlink: u32,
+    pub(super) nlink: u32,
     pub(crate) size: u64,
     rdev: u64,
     mtime: Timespec,
@@ -90,6 +90,14 @@ impl InodeRecord {
 
     pub(crate) fn xattr(&self, name: &[u8]) -> Option<&Bytes> {
         self.xattrs.iter().find(|(known, _)| known == name).map(|(_, value)| value)
+    }
+
+    pub(crate) fn is_dir(&self) -> bool {
+        self.mode & S_IFMT == S_IFDIR
+    }
+
+    pub(super) fn is_regular(&self) -> bool {
+        self.mode & S_IFMT == S_IFREG
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {

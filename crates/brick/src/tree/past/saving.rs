@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mortar_sys::at::OpenFlags;
 use mortar_sys::{Loc, Result, at, dirents};
@@ -22,6 +22,7 @@ const BLOCK_BYTES: u64 = 64 << 10;
 
 /// A directory cannot be opened by its handle while it, or one above it, is renamed.
 const FIND_TRIES: u32 = 20;
+const MOVES_WITHIN: Duration = Duration::from_secs(30);
 const FIND_AGAIN: Duration = Duration::from_millis(5);
 
 /// What an epoch has of an inode.
@@ -52,13 +53,18 @@ impl Tree {
         Saver { tree: self }
     }
 
-    /// As [`Self::find`], but outlasts a rename. `None` if the brick lacks the inode.
+    /// As [`Self::find`], but outlasts a rename. `None` if the brick lacks the inode. EIO if the rename does not end.
     pub(crate) fn find_living(&self, gfid: Gfid) -> Result<Option<Node>> {
-        for _ in 0..FIND_TRIES {
+        let (mut began, mut tries) = (None, 0);
+        while tries < FIND_TRIES {
             match self.find(gfid) {
-                Err(Errno::ESTALE) => std::thread::sleep(FIND_AGAIN),
+                Err(Errno::ESTALE) if began.get_or_insert_with(Instant::now).elapsed() > MOVES_WITHIN => {
+                    return Err(Errno::EIO);
+                }
+                Err(Errno::ESTALE) => tries = if self.is_moving(gfid) { 0 } else { tries + 1 },
                 found => return unless_missing(found),
             }
+            std::thread::sleep(FIND_AGAIN);
         }
         Ok(None)
     }

@@ -47,16 +47,13 @@ fn says_what_it_is(socket: &Socket) -> Result<()> {
         plugin.capabilities.into_iter().map(|one| (number(one.service), number(one.volume_expansion))).collect();
     assert_eq!(numbers, [(1, 0), (2, 0), (0, 1)]);
     assert_eq!(socket.call::<ProbeResponse>("Identity/Probe", &Empty {})?.ready, Some(true));
-    assert_eq!(capabilities(socket, "Controller")?, [1, 3, 4, 9, 13]);
+    assert_eq!(capabilities(socket, "Controller")?, [1, 3, 4, 5, 6, 7, 9, 13]);
     let unserved = [
         "Controller/ControllerPublishVolume",
         "Controller/ControllerUnpublishVolume",
         "Controller/ControllerGetVolume",
         "Controller/ControllerModifyVolume",
-        "Controller/CreateSnapshot",
-        "Controller/DeleteSnapshot",
         "Controller/GetSnapshot",
-        "Controller/ListSnapshots",
         "GroupController/GroupControllerGetCapabilities",
         "SnapshotMetadata/GetMetadataDelta",
         "Node/NodeGetInfo",
@@ -75,7 +72,7 @@ fn refuses_wrong_requests(socket: &Socket) -> Result<()> {
         create("wrong", MIB, &[("colour", "red")]),
         CreateVolumeRequest { volume_capabilities: Vec::new(), ..good() },
         CreateVolumeRequest { capacity_range: range(2, 1), ..good() },
-        CreateVolumeRequest { volume_content_source: Some(Empty {}), ..good() },
+        CreateVolumeRequest { volume_content_source: Some(ContentSource::default()), ..good() },
         CreateVolumeRequest { mutable_parameters: pairs(&[("iops", "1")]), ..good() },
         with(block()),
         with(VolumeCapability { access_mode: None, ..many_writers() }),
@@ -112,7 +109,7 @@ fn creates_expands_and_deletes(socket: &Socket, server: &Host) -> Result<()> {
     }
     let owned = [("mode", "2750"), ("uid", "33"), ("gid", "34")];
     let request = create("a", 10 * MIB, &owned);
-    let expected = Volume { capacity_bytes: 10 * MIB, volume_id: "one/a".into(), accessible_topology: Vec::new() };
+    let expected = Volume { capacity_bytes: 10 * MIB, volume_id: "one/a".into(), ..Volume::default() };
     for volume in together(4, |_| created(socket, &request)) {
         assert_eq!(volume?, expected);
     }

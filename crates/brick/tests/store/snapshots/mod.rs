@@ -1,12 +1,14 @@
 //! A snapshot shows what the store showed when it was taken, whatever happens afterwards.
 
+mod healing;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
-use mortar_brick::store::StoreOptions;
+use mortar_brick::store::{StoreOptions, ViewRights};
 use mortar_logic::snapshot::SnapshotTerms;
 use mortar_testkit::wait;
 use mortar_types::fop::{
@@ -66,7 +68,8 @@ struct Album {
 
 impl Album {
     fn options(&self, root: &Path) -> StoreOptions {
-        let snapshots = SnapshotTerms { last: self.last, kept: self.pictures.keys().map(|it| (*it, true)).collect() };
+        let kept = self.pictures.keys().map(|it| (*it, true)).collect();
+        let snapshots = SnapshotTerms { last: self.last, kept, is_closed: false };
         StoreOptions { snapshots, landfill_purge_interval: Some(Duration::from_secs(1)), ..options(root) }
     }
 
@@ -85,7 +88,7 @@ impl Album {
 
     fn check(&self, brick: &Brick) {
         for (number, taken) in &self.pictures {
-            let shown = picture(brick, &*brick.store.view(*number).expect("it is held"));
+            let shown = picture(brick, &*brick.store.view(*number, ViewRights::default()).expect("it is held"));
             let mut paths = taken.keys().chain(shown.keys());
             let differs = paths.find(|path| taken.get(*path) != shown.get(*path));
             assert_eq!(differs.map(|path| (number, path, taken.get(path), shown.get(path))), None);
@@ -311,7 +314,7 @@ fn a_view_has_the_rights_of_its_time_and_changes_nothing() {
     chmod(0o600);
     album.take(&brick);
     chmod(0o644);
-    let view = brick.store.view(1).unwrap();
+    let view = brick.store.view(1, ViewRights::default()).unwrap();
     let open = |uid, flags| {
         let ctx = Context { uid, gid: uid, ..Context::default() };
         brick.runtime.block_on(view.fop(&ctx, Open { gfid, flags, xdata: None })).map(drop).map_err(|it| it.errno)
@@ -319,6 +322,66 @@ fn a_view_has_the_rights_of_its_time_and_changes_nothing() {
     assert_eq!([open(0, 0), open(1000, 0), open(0, 1)], [Ok(()), Err(Errno::EACCES), Err(Errno::EROFS)]);
     album.delete(&brick, 1);
     assert_eq!(open(0, 0), Err(Errno::EIO));
+}
+
+#[test]
+fn a_limited_host_reads_only_its_folder_and_what_it_may_open() {
+    let Some(brick) = brick() else { return };
+    let (folder, root) = (brick.mkdir(Gfid::ROOT, "folder").unwrap(), Gfid::ROOT);
+    let files = [(folder, "removed"), (folder, "left"), (root, "came"), (folder, "secret")];
+    let files = files.map(|(parent, name)| brick.create(parent, name, b"x").unwrap());
+    let stat = Iatt { mode: 0o600, ..Iatt::default() };
+    brick.call(Setattr { gfid: files[3], stat, valid: setattr_valid::MODE, xdata: None }).unwrap();
+    Album::default().take(&brick);
+    brick.unlink(folder, "removed").unwrap();
+    brick.rename((folder, "left"), (root, "left")).unwrap();
+    brick.rename((root, "came"), (folder, "came")).unwrap();
+    let view = brick.store.view(1, ViewRights { is_of_pool: false, folder: Some(folder), is_squashed: true }).unwrap();
+    let read = |gfid| {
+        let (ctx, fd) = (Context { uid: 1000, gid: 1000, ..Context::default() }, Fd::ANONYMOUS);
+        let reading = view.fop(&ctx, Read { gfid, fd, offset: 0, size: 1, flags: 0, xdata: None });
+        brick.runtime.block_on(reading).map(drop).map_err(|it| it.errno)
+    };
+    assert_eq!(files.map(read), [Ok(()), Ok(()), Err(Errno::ESTALE), Err(Errno::EACCES)]);
+}
+
+#[test]
+fn a_view_waits_for_the_slow_rename_of_a_directory() {
+    let Some(brick) = brick() else { return };
+    let (dir, mut album) = (brick.mkdir(Gfid::ROOT, "old").unwrap(), Album::default());
+    album.take(&brick);
+    let brick = brick.reopened_as(|root| album.options(root));
+    let staged = brick.root().join(format!(".glusterfs/mortar/{dir}"));
+    std::os::unix::fs::symlink(format!("../../00/00/{}/new", Gfid::ROOT), &staged).unwrap();
+    std::fs::rename(brick.root().join("old"), brick.root().join("new")).unwrap();
+    let (view, handle) = (brick.store.view(1, ViewRights::default()).unwrap(), brick.handle(dir));
+    let renaming = std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_millis(500));
+        std::fs::rename(staged, handle).unwrap();
+    });
+    assert!(brick.runtime.block_on(view.fop(&Context::default(), Stat { gfid: dir, xdata: None })).is_ok());
+    renaming.join().unwrap();
+}
+
+#[test]
+fn deleting_a_snapshot_frees_what_no_other_has() {
+    let Some(brick) = brick() else { return };
+    let (mut album, mebibyte) = (Album::default(), vec![1; 1 << 20]);
+    let image = brick.create(Gfid::ROOT, "image", &mebibyte).unwrap();
+    brick.create(Gfid::ROOT, "of-both", &mebibyte.repeat(4)).unwrap();
+    album.take(&brick);
+    brick.write(image, Fd::ANONYMOUS, 0, &mebibyte).unwrap();
+    brick.create(Gfid::ROOT, "of-second", &mebibyte.repeat(2)).unwrap();
+    album.take(&brick);
+    brick.write(image, Fd::ANONYMOUS, 0, &mebibyte).unwrap();
+    ["of-both", "of-second"].into_iter().for_each(|name| brick.unlink(Gfid::ROOT, name).unwrap());
+    let frees = || {
+        let measured = brick.runtime.block_on(brick.store.measure_snapshots()).unwrap();
+        measured.into_iter().map(|(number, bytes)| (number, bytes >> 20)).collect::<BTreeMap<_, _>>()
+    };
+    assert_eq!(frees(), [(1, 1), (2, 3)].into());
+    album.delete(&brick, 1);
+    assert_eq!(frees(), [(2, 7)].into());
 }
 
 #[test]

@@ -1,4 +1,18 @@
 //! What bricks are told of snapshots, and which bricks of a replica set hold a new one (ADR 33).
+//!
+//! ```text
+//! past       what processes of the pool ask a view about the time since its snapshot
+//! heal       which brick copies which snapshot from which
+//! diff       what differs between two snapshots, joined from all replica sets
+//! schedule   when a snapshot is due, and which ones expire
+//! catalog    the snapshots that `.snaps` shows
+//! ```
+
+pub mod catalog;
+pub mod diff;
+pub mod heal;
+pub mod past;
+pub mod schedule;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,9 +26,15 @@ use mortar_types::Gfid;
 pub const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// For this long after a brick's start, mounts may still be making up for what a power cut has taken from it.
-const YOUNG_MS: u64 = 15_000;
+pub const YOUNG_MS: u64 = 15_000;
 /// Bricks whose ages differ by less have started together.
 const TOGETHER_MS: u64 = 2_000;
+
+/// The process that restores or clones, as it names itself to bricks.
+pub const RESTORER: &str = "restore";
+
+/// Follows a brick's path in the name under which it serves `.snaps` to GlusterFS's clients.
+pub const SNAPD_SUFFIX: &str = "//snapd";
 
 /// Follows a brick's path in the name of a view. No brick's path has two slashes in a row.
 const VIEW_INFIX: &str = "//snapshot/";
@@ -43,6 +63,8 @@ pub struct SnapshotTerms {
     pub last: u64,
     /// For each snapshot, whether it is active.
     pub kept: BTreeMap<u64, bool>,
+    /// The volume runs only to be restored, and admits no mount. Written as a last word `closed`.
+    pub is_closed: bool,
 }
 
 impl SnapshotTerms {
@@ -62,7 +84,10 @@ impl SnapshotTerms {
 impl fmt::Display for SnapshotTerms {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.last)?;
-        self.kept.iter().try_for_each(|(number, is_active)| write!(f, ",{number}{}", if *is_active { "+" } else { "" }))
+        self.kept
+            .iter()
+            .try_for_each(|(number, is_active)| write!(f, ",{number}{}", if *is_active { "+" } else { "" }))?;
+        f.write_str(if self.is_closed { ",closed" } else { "" })
     }
 }
 
@@ -70,10 +95,10 @@ impl FromStr for SnapshotTerms {
     type Err = std::num::ParseIntError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut words = text.split(',');
+        let mut words = text.trim_end_matches(",closed").split(',');
         let last = words.next().unwrap_or_default().parse()?;
         let kept = words.map(|word| Ok((word.trim_end_matches('+').parse()?, word.ends_with('+'))));
-        Ok(Self { last, kept: kept.collect::<Result<_, Self::Err>>()? })
+        Ok(Self { last, kept: kept.collect::<Result<_, Self::Err>>()?, is_closed: text.ends_with(",closed") })
     }
 }
 
@@ -178,6 +203,7 @@ mod tests {
         assert_eq!(terms.to_string(), "9,3,7+");
         assert_eq!([3, 5, 7, 10].map(|it| terms.is_deleted(it)), [false, true, false, false]);
         assert_eq!([3, 7].map(|it| terms.is_active(it)), [false, true]);
+        assert_eq!("9,3,closed".parse::<SnapshotTerms>().unwrap().to_string(), "9,3,closed");
         assert!("9,x".parse::<SnapshotTerms>().is_err());
         assert_eq!(split_view_name(&view_name("/srv/b", 7)), ("/srv/b", Some(7)));
         assert_eq!(split_view_name("/srv/snapshot/7"), ("/srv/snapshot/7", None));

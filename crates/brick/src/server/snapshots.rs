@@ -1,0 +1,69 @@
+//! Answers the node's daemon about snapshots, and runs the heals of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mortar_api::snapshot::{Holdings, PastHeal, SnapshotAnswer, SnapshotQuestion};
+use mortar_logic::snapshot::YOUNG_MS;
+use mortar_types::{Errno, Fops};
+use tokio::task::JoinHandle;
+
+use super::{Brick, WantedFolder};
+
+/// How long the daemon's question waits for the end of a heal.
+const AWAITED_FOR: Duration = Duration::from_secs(2);
+
+/// The brick's way to the snapshots on other bricks.
+#[async_trait::async_trait]
+pub trait SnapshotSource: Send + Sync + std::fmt::Debug {
+    /// Connects to another brick's view of a snapshot.
+    async fn view(&self, brick_id: &str, number: u64) -> Result<Arc<dyn Fops>, Errno>;
+
+    /// What lies below `.snaps`, for one client of GlusterFS that has mounted this folder.
+    fn snapd(&self, folder: WantedFolder) -> Arc<dyn Fops>;
+}
+
+/// The heal that runs, or whose end nobody has been told.
+pub(super) type RunningHeal = tokio::sync::Mutex<Option<(PastHeal, JoinHandle<Result<(), Errno>>)>>;
+
+impl Brick {
+    /// Must run in the runtime that serves clients.
+    ///
+    /// # Errors
+    /// ETIMEDOUT: the brick has given a cut up. Or what the file system says, or the source of a heal.
+    pub async fn answer(self: Arc<Self>, question: SnapshotQuestion) -> Result<SnapshotAnswer, Errno> {
+        let store = &self.stack.store;
+        let frees = match question {
+            SnapshotQuestion::Cut { number, step } => return self.step_of_cut(number, step).await,
+            SnapshotQuestion::Heal(wanted) => return self.heal_snapshot(wanted).await,
+            SnapshotQuestion::Abandon { number } => {
+                store.abandon_snapshot(number);
+                return Ok(SnapshotAnswer::Done);
+            }
+            SnapshotQuestion::Holdings => Vec::new(),
+            SnapshotQuestion::Measure => store.measure_snapshots().await?,
+        };
+        let own = store.holdings();
+        Ok(SnapshotAnswer::Holdings(Holdings { frees, is_calm: own.is_calm && self.age_ms() >= YOUNG_MS, ..own }))
+    }
+
+    /// Begins the heal unless one runs, and waits a little for the one that does.
+    async fn heal_snapshot(&self, wanted: PastHeal) -> Result<SnapshotAnswer, Errno> {
+        let source = Arc::clone(self.snapshots.get().ok_or(Errno::EOPNOTSUPP)?);
+        let (store, mut running) = (Arc::clone(&self.stack.store), self.healing.lock().await);
+        let PastHeal { number, until, source: from } = wanted.clone();
+        let healing = async move {
+            store.heal_snapshot(number, until, source.view(&from, number).await?).await?;
+            tracing::info!(number, from, "a snapshot is healed");
+            Ok(())
+        };
+        let (begun, task) = running.get_or_insert_with(|| (wanted.clone(), tokio::spawn(healing)));
+        let Ok(ended) = tokio::time::timeout(AWAITED_FOR, task).await else { return Ok(SnapshotAnswer::Healing) };
+        let answer = match ended.unwrap_or(Err(Errno::EIO)) {
+            _ if *begun != wanted => Ok(SnapshotAnswer::Healing),
+            ended => ended.map(|()| SnapshotAnswer::Done),
+        };
+        *running = None;
+        answer
+    }
+}

@@ -1,0 +1,104 @@
+//! Creates and deletes snapshots: on the bricks, and in the pool's log.
+
+use std::time::Duration;
+
+use mortar_api::snapshot::{CreateSnapshot, Holdings, ListedSnapshot, SnapshotList, SnapshotOrigin};
+use mortar_api::{Error, ErrorKind};
+use mortar_logic::pool::snapshot::{Snapshot, SnapshotChange};
+use mortar_logic::pool::{Command, PoolConfig, Volume, check};
+use mortar_sys::clock::now_ms;
+use mortar_types::calendar::CivilTime;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::{cut, holdings};
+use crate::members::node::{Node, refusal_error};
+
+/// How long a command waits until the bricks follow it, and how often it looks.
+const FOLLOWED_WITHIN: Duration = Duration::from_secs(10);
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+fn command(volume: &Volume, change: SnapshotChange) -> Command {
+    Command::ChangeSnapshots { volume: volume.name.clone(), change }
+}
+
+/// The name with the present time, as GlusterFS appends it.
+pub(crate) fn stamped(name: &str) -> String {
+    let CivilTime { year, month, day, hour, minute, second, .. } = CivilTime::from_seconds(now_ms() / 1000);
+    format!("{name}_GMT-{year}.{month:02}.{day:02}-{hour:02}.{minute:02}.{second:02}")
+}
+
+/// The caller has the volume's lock.
+pub(crate) async fn create(node: &Node, request: CreateSnapshot) -> Result<SnapshotList, Error> {
+    let view = node.view();
+    let volume = Node::find_volume(&view.state, &request.volume)?;
+    let mut snapshot = Snapshot {
+        name: if request.no_timestamp { request.name } else { stamped(&request.name) },
+        id: Uuid::new_v4(),
+        number: volume.snapshots.last + 1,
+        created_ms: now_ms(),
+        description: request.description,
+        sets: volume.subvolumes(),
+        is_active: match request.origin {
+            SnapshotOrigin::Admin => view.state.snapshot_rules.activate_on_create,
+            SnapshotOrigin::Schedule | SnapshotOrigin::Claim(_) => true,
+            SnapshotOrigin::Session(_) => false,
+        },
+        origin: request.origin,
+    };
+    let adding = |snapshot: &Snapshot| command(volume, SnapshotChange::Add { snapshot: snapshot.clone() });
+    check(&view.state, &adding(&snapshot)).map_err(|refusal| refusal_error(&refusal))?;
+    node.version_to_raise(&adding(&snapshot)).await?;
+    node.write(command(volume, SnapshotChange::Prepare)).await?;
+    let taken = cut::take(node, volume).await?;
+    snapshot.number = taken.number;
+    if let Err(error) = node.write(adding(&snapshot)).await {
+        // After other errors the command may still take effect.
+        if matches!(error.kind, ErrorKind::Conflict | ErrorKind::Invalid | ErrorKind::NotFound) {
+            cut::abandon(node, volume, snapshot.number).await;
+        }
+        return Err(error);
+    }
+    if snapshot.is_active {
+        until_followed(node, volume, |it| it.active.contains(&taken.number) == it.held.contains(&taken.number)).await;
+    }
+    let warning = |(at, why): (usize, String)| {
+        format!("{}:{} does not hold the snapshot yet: {why}.", volume.bricks[at].host, volume.bricks[at].path)
+    };
+    let listed =
+        ListedSnapshot { of_volume: volume.snapshots.kept.len() + 1, ..listed(&view.state, volume, &snapshot) };
+    Ok(SnapshotList { snapshots: vec![listed], warnings: taken.left_out.into_iter().map(warning).collect() })
+}
+
+pub(crate) async fn delete(node: &Node, volume: &Volume, snapshots: &[&Snapshot]) -> Result<(), Error> {
+    if !snapshots.is_empty() {
+        node.write(command(volume, SnapshotChange::Delete { ids: snapshots.iter().map(|it| it.id).collect() })).await?;
+        until_followed(node, volume, |brick| snapshots.iter().all(|it| !brick.held.contains(&it.number))).await;
+    }
+    Ok(())
+}
+
+pub(crate) fn listed(state: &PoolConfig, volume: &Volume, snapshot: &Snapshot) -> ListedSnapshot {
+    let Snapshot { name, id, created_ms, description, is_active, origin, .. } = snapshot.clone();
+    ListedSnapshot {
+        name,
+        id,
+        volume: volume.name.clone(),
+        description,
+        created_ms,
+        is_active,
+        of_volume: volume.snapshots.kept.len(),
+        hard_limit: state.snapshot_limits(volume).hard,
+        origin,
+        frees_bytes: None,
+        bricks: Vec::new(),
+    }
+}
+
+/// Waits until all bricks that answer have read their new volfiles, or for [`FOLLOWED_WITHIN`].
+pub(crate) async fn until_followed(node: &Node, volume: &Volume, has_followed: impl Fn(&Holdings) -> bool) {
+    let until = Instant::now() + FOLLOWED_WITHIN;
+    while !holdings(node, volume).await.iter().flatten().all(&has_followed) && Instant::now() < until {
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}

@@ -1,0 +1,301 @@
+//! Makes a folder of a volume equal to one of a snapshot, by the calls that an application would make.
+//!
+//! It goes down from the folder, one level at a time. What is in the way of a name is set aside, and removed at the end, so
+//! that a file or directory which was only moved gets its name back and is not copied. A restore that has ended
+//! half-way can be run again.
+//!
+//! ```text
+//! guide    which names differ, and which inodes can be taken back (no I/O)
+//! tree     the calls on one side
+//! inodes   makes a new inode, and gives one its contents and attributes
+//! ```
+
+mod guide;
+mod inodes;
+mod tree;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use mortar_api::snapshot::CopyProgress;
+use mortar_logic::snapshot::diff::{VolumeDiff, escaped};
+use mortar_types::{Errno, Gfid, Iatt};
+use mortar_volume::graph::Graph;
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+
+use guide::Guide;
+use inodes::Copier;
+use tree::{Name, Tree};
+
+/// How many names are worked on at the same time.
+const AT_ONCE: usize = 32;
+/// How many names are cleared before any of them is brought back. The two steps never overlap, because both move directories.
+const NAMES_IN_TURN: usize = 1024;
+/// Begins the name of what is set aside.
+const ASIDE_PREFIX: &str = ".mortar-restore-";
+
+/// One restore or clone.
+pub struct Restore {
+    pub snapshot: Graph,
+    pub volume: Graph,
+    /// The path in the snapshot, and the one in the volume. Their parts are no `.` or `..`.
+    pub from: String,
+    pub to: String,
+    /// What differs between the snapshot and the volume, if both are of one volume and the paths are equal.
+    pub diff: Option<VolumeDiff>,
+    pub progress: Arc<Mutex<CopyProgress>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error("the snapshot has no {0}")]
+    Missing(String),
+    #[error("{path}: {}", errno.text())]
+    At { path: String, errno: Errno },
+}
+
+/// A directory of the snapshot, and the one in the volume that is to equal it.
+struct DirPair {
+    old: Iatt,
+    new: Gfid,
+    path: Vec<u8>,
+}
+
+/// The names at one depth that may differ.
+type Level = Vec<(Arc<DirPair>, Bytes)>;
+
+/// A name in a [`DirPair`], with what it leads to on each side.
+struct Errand {
+    dir: Arc<DirPair>,
+    name: Bytes,
+    wanted: Option<Iatt>,
+    /// `None` also when what was there is gone.
+    kept: Option<Iatt>,
+}
+
+struct Restorer<'a> {
+    copier: Copier<'a>,
+    guide: Guide<'a>,
+    aside: Mutex<Vec<(Name, Vec<u8>)>>,
+    /// For each file with several names that is done, its inode in the volume.
+    linked: Mutex<HashMap<Gfid, Arc<OnceCell<Gfid>>>>,
+}
+
+fn at(path: &[u8]) -> impl Fn(Errno) -> RestoreError {
+    move |errno| RestoreError::At { path: escaped(if path.is_empty() { b"/" } else { path }), errno }
+}
+
+fn below(dir: &[u8], name: &[u8]) -> Vec<u8> {
+    [dir, b"/", name].concat()
+}
+
+/// Runs the futures, [`AT_ONCE`] at a time, and returns their results in any order. After a failure no more are begun, and
+/// those under way end.
+async fn all<T, E>(work: Vec<impl Future<Output = Result<T, E>>>) -> Result<Vec<T>, E> {
+    let (mut left, mut running, mut results) = (work.into_iter(), FuturesUnordered::new(), Ok(Vec::new()));
+    running.extend(left.by_ref().take(AT_ONCE));
+    while let Some(result) = running.next().await {
+        results = results.and_then(|mut done: Vec<T>| result.map(|it| done.push(it)).map(|()| done));
+        running.extend(left.next().filter(|_| results.is_ok()));
+    }
+    results
+}
+
+impl Restore {
+    /// Succeeds when the result is on the disks.
+    pub fn run(self) -> BoxFuture<'static, Result<(), RestoreError>> {
+        Box::pin(async move {
+            let (old, new) = (Tree::of(&self.snapshot), Tree::of(&self.volume));
+            let restorer = Restorer {
+                copier: Copier { old, new, progress: &self.progress },
+                guide: Guide::of(self.diff.as_ref(), self.to.trim_end_matches('/').as_bytes()),
+                aside: Mutex::default(),
+                linked: Mutex::default(),
+            };
+            let restored = restorer.run(&self.from, &self.to).await;
+            self.volume.leave().await;
+            restored?;
+            new.sync().await.map_err(at(self.to.as_bytes()))
+        })
+    }
+}
+
+/// Whether the snapshot has this path.
+///
+/// # Errors
+/// It has not, or cannot be read.
+pub async fn check_path(snapshot: &Graph, path: &str) -> Result<(), RestoreError> {
+    find(Tree::of(snapshot), path).await.map(drop)
+}
+
+/// The inodes from the root down to `path`.
+async fn find(old: Tree<'_>, path: &str) -> Result<Vec<Iatt>, RestoreError> {
+    let mut way = vec![old.root().await.map_err(at(b"/"))?];
+    for name in names(path) {
+        let dir = way[way.len() - 1];
+        let found = if dir.is_dir() { old.find(&(dir.gfid, name)).await.map_err(at(path.as_bytes()))? } else { None };
+        way.push(found.ok_or_else(|| RestoreError::Missing(path.to_owned()))?);
+    }
+    Ok(way)
+}
+
+fn names(path: &str) -> Vec<Bytes> {
+    path.split('/').filter(|name| !name.is_empty()).map(|name| Bytes::from(name.to_owned())).collect()
+}
+
+impl Restorer<'_> {
+    async fn run(&self, from: &str, to: &str) -> Result<(), RestoreError> {
+        let (mut visited, mut level) = self.begin(from, to).await?;
+        while !level.is_empty() {
+            self.copier.progress.lock().names_left += level.len() as u64;
+            let mut dirs = Vec::new();
+            for names in level.chunks(NAMES_IN_TURN) {
+                let errands = all(names.iter().map(|(dir, name)| self.clear(dir, name)).collect()).await?;
+                let brought = all(errands.into_iter().map(|errand| self.bring(errand)).collect());
+                dirs.extend(brought.await?.into_iter().flatten());
+            }
+            level.clear();
+            for some in dirs.chunks(NAMES_IN_TURN) {
+                level.extend(all(some.iter().map(|dir| self.names_of(dir)).collect()).await?.concat());
+            }
+            visited.extend(dirs);
+        }
+        let aside = std::mem::take(&mut *self.aside.lock());
+        for (name, path) in aside {
+            self.copier.new.remove_all(name).await.map_err(at(&path))?;
+        }
+        // Last, because every change of a name moves the time of its directory.
+        for some in visited.chunks(NAMES_IN_TURN) {
+            all(some.iter().map(|dir| self.finish(dir)).collect()).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the directories above the path that the volume lacks. Returns those that are to get their attributes,
+    /// and the first names.
+    async fn begin(&self, from: &str, to: &str) -> Result<(Vec<Arc<DirPair>>, Level), RestoreError> {
+        let (Copier { old, new, .. }, mut to_names) = (self.copier, names(to));
+        let (mut way, mut made) = (find(old, from).await?, Vec::new());
+        let file = way.pop_if(|last| !last.is_dir()).and_then(|_| to_names.pop());
+        let mut dir =
+            Arc::new(DirPair { old: way[0], new: new.root().await.map_err(at(b"/"))?.gfid, path: Vec::new() });
+        let count = to_names.len();
+        for (depth, name) in (1..).zip(to_names) {
+            let (path, place) = (below(&dir.path, &name), (dir.new, name));
+            let old = way[(way.len() - 1 + depth).saturating_sub(count)];
+            let there = new.find(&place).await.map_err(at(&path))?;
+            let gfid = match there {
+                Some(there) if there.is_dir() => there.gfid,
+                Some(_) => return Err(at(&path)(Errno::ENOTDIR)),
+                None => self.copier.make(&old, &place).await.map_err(at(&path))?,
+            };
+            dir = Arc::new(DirPair { old, new: gfid, path });
+            made.extend(there.is_none().then(|| Arc::clone(&dir)));
+        }
+        if let Some(name) = file {
+            return Ok((made, vec![(dir, name)]));
+        }
+        let dir = Arc::new(DirPair { old: way[way.len() - 1], new: dir.new, path: dir.path.clone() });
+        made.retain(|other| other.new != dir.new);
+        made.push(Arc::clone(&dir));
+        Ok((made, self.names_of(&dir).await?))
+    }
+
+    /// The names that may differ.
+    async fn names_of(&self, dir: &Arc<DirPair>) -> Result<Level, RestoreError> {
+        let names: BTreeSet<Bytes> = if let Some(names) = self.guide.names(dir.new).filter(|_| dir.old.gfid == dir.new)
+        {
+            names
+        } else {
+            let listed = futures::try_join!(self.copier.old.list(dir.old.gfid), self.copier.new.list(dir.new));
+            <[_; 2]>::from(listed.map_err(at(&dir.path))?).into_iter().flatten().collect()
+        };
+        Ok(names.into_iter().map(|name| (Arc::clone(dir), name)).collect())
+    }
+
+    /// Frees a name, unless it leads to what is wanted.
+    async fn clear(&self, dir: &Arc<DirPair>, name: &Bytes) -> Result<Errand, RestoreError> {
+        let (Copier { old, new, .. }, path) = (self.copier, below(&dir.path, name));
+        let (former, place) = ((dir.old.gfid, name.clone()), (dir.new, name.clone()));
+        let (wanted, there) = futures::try_join!(old.find(&former), new.find(&place)).map_err(at(&path))?;
+        let is_needed = |inode: &Iatt| self.guide.place(inode.gfid).is_some();
+        let serves = |there: &Iatt, wanted: &Iatt| {
+            there.gfid == wanted.gfid || there.is_dir() && wanted.is_dir() && !is_needed(there) && !is_needed(wanted)
+        };
+        let kept = there.filter(|there| wanted.is_some_and(|wanted| serves(there, &wanted)));
+        match there.filter(|_| kept.is_none()) {
+            Some(there) if there.is_dir() || is_needed(&there) => {
+                let aside = (dir.new, Bytes::from(format!("{ASIDE_PREFIX}{}", Gfid::random())));
+                new.rename(&place, &aside).await.map_err(at(&path))?;
+                self.guide.moved(there.gfid, aside.clone());
+                self.aside.lock().push((aside, path));
+            }
+            Some(_) => new.remove(place, false).await.map_err(at(&path))?,
+            None => {}
+        }
+        Ok(Errand { dir: Arc::clone(dir), name: name.clone(), wanted, kept })
+    }
+
+    /// Gives a name what is wanted. Returns a directory, whose names come next.
+    async fn bring(&self, Errand { dir, name, wanted, kept }: Errand) -> Result<Option<Arc<DirPair>>, RestoreError> {
+        let (path, place) = (below(&dir.path, &name), (dir.new, name));
+        let brought = match wanted {
+            Some(old) if old.is_dir() => {
+                let new = self.bring_dir(&old, kept, &place).await.map_err(at(&path))?;
+                Some(Arc::new(DirPair { old, new, path }))
+            }
+            Some(old) => self.bring_file(&old, kept.is_some(), &place).await.map(|()| None).map_err(at(&path))?,
+            None => None,
+        };
+        let mut progress = self.copier.progress.lock();
+        (progress.names, progress.names_left) = (progress.names + 1, progress.names_left - 1);
+        Ok(brought)
+    }
+
+    async fn bring_dir(&self, old: &Iatt, kept: Option<Iatt>, place: &Name) -> Result<Gfid, Errno> {
+        if let Some(kept) = kept {
+            return Ok(kept.gfid);
+        }
+        // An application may have moved it since the guide was made.
+        if let Some(now) = self.guide.place(old.gfid)
+            && self.copier.new.find(&now).await?.is_some_and(|there| there.gfid == old.gfid)
+        {
+            return self.copier.new.rename(&now, place).await.map(|()| old.gfid);
+        }
+        self.copier.make(old, place).await
+    }
+
+    /// Also for symbolic links and special files.
+    async fn bring_file(&self, old: &Iatt, is_kept: bool, place: &Name) -> Result<(), Errno> {
+        let (new, is_alive) = (self.copier.new, self.guide.place(old.gfid).is_some());
+        let is_back = is_kept || is_alive && new.link(old.gfid, place).await.is_ok();
+        let is_first = AtomicBool::new(false);
+        let first = || async {
+            is_first.store(true, Ordering::Relaxed);
+            match is_back {
+                true => self.copier.mend(old, self.guide.differing(old.gfid)).await.map(|()| old.gfid),
+                false => self.copier.make(old, place).await,
+            }
+        };
+        if old.nlink == 1 {
+            return first().await.map(drop);
+        }
+        let once = Arc::clone(self.linked.lock().entry(old.gfid).or_default());
+        let gfid = *once.get_or_try_init(first).await?;
+        match (is_first.into_inner(), is_back) {
+            (false, false) => new.link(gfid, place).await,
+            // Another name has got a copy, because the file could not be linked there.
+            (false, true) if gfid != old.gfid => self.copier.mend(old, self.guide.differing(old.gfid)).await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn finish(&self, dir: &DirPair) -> Result<(), RestoreError> {
+        self.copier.set_attributes(&dir.old, dir.new).await.map_err(at(&dir.path))
+    }
+}
