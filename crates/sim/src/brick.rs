@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mortar_brick::locks::Locks;
-use mortar_brick::server::{LeadRole, Root, perform_all};
+use mortar_brick::server::{CutClient, LeadRole, Root, perform_all};
 use mortar_brick::upcall::{self, BACK_WITHIN, Newcomer, PromiseLayer};
 use mortar_fakes::disk::Disk;
 use mortar_logic::locks::{Config, MountId};
@@ -17,9 +17,10 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::faults::LostReplies;
-use crate::lead::Lead;
+use crate::lead::{LEADING, Lead};
 use crate::link::{LinkOptions, Role};
 use crate::quota::Meter;
+use crate::snapshots::{Barrier, CutProcess};
 use crate::standstill::Standstill;
 
 /// The op-version that clients of GlusterFS 10 announce.
@@ -50,6 +51,7 @@ pub struct Brick {
     pub(crate) was_filling: AtomicBool,
     make_lead: Mutex<Option<MakeLead>>,
     meter: OnceLock<Arc<Meter>>,
+    takes_snapshots: AtomicBool,
     /// Set while replies of the lead are lost.
     pub(crate) lost_replies: Mutex<Option<LostReplies>>,
 }
@@ -68,6 +70,7 @@ struct Process {
     sessions: BTreeMap<ClientId, Session>,
     /// The replica set in this process, and the part that passes clients' changes to it.
     lead: Option<(Arc<Lead>, Arc<LeadRole>)>,
+    cuts: Option<Arc<CutProcess>>,
 }
 
 #[derive(Clone)]
@@ -115,6 +118,7 @@ impl Brick {
             was_filling: AtomicBool::new(false),
             make_lead: Mutex::default(),
             meter: OnceLock::new(),
+            takes_snapshots: AtomicBool::new(false),
             lost_replies: Mutex::default(),
         };
         brick.start();
@@ -160,9 +164,11 @@ impl Brick {
             if self.lists_changes {
                 self.disk.mark_listed_changes();
             }
-            let inner: Arc<dyn Fops> = match self.meter.get().inspect(|meter| meter.start()) {
-                Some(meter) => Arc::clone(meter) as _,
-                None => Arc::clone(&self.disk) as _,
+            let barrier = self.takes_snapshots.load(Ordering::Relaxed).then(|| Barrier::new(&self.disk));
+            let inner: Arc<dyn Fops> = match (self.meter.get().inspect(|meter| meter.start()), &barrier) {
+                (Some(meter), _) => Arc::clone(meter) as _,
+                (None, Some(barrier)) => Arc::clone(barrier) as _,
+                (None, None) => Arc::clone(&self.disk) as _,
             };
             let locks = Locks::new(inner, format!("sim:/{}", self.id), &Config::default());
             let options = upcall::UpcallOptions {
@@ -174,7 +180,8 @@ impl Brick {
             };
             let promises = PromiseLayer::new(&locks, Arc::clone(&self.disk) as _, options);
             let lead = self.make_lead.lock().as_mut().map(|make| with_role(make()));
-            *process = Some(Process { locks, promises, sessions: BTreeMap::new(), lead });
+            let cuts = barrier.map(|barrier| CutProcess::new(&promises, &locks, barrier));
+            *process = Some(Process { locks, promises, sessions: BTreeMap::new(), lead, cuts });
         }
     }
 
@@ -192,6 +199,17 @@ impl Brick {
         assert!(self.meter.set(meter).is_ok(), "a brick has one meter");
         self.kill(false);
         self.start();
+    }
+
+    /// Starts the brick anew, able to take snapshots.
+    pub(crate) fn take_snapshots(&self) {
+        self.takes_snapshots.store(true, Ordering::Relaxed);
+        self.kill(false);
+        self.start();
+    }
+
+    pub(crate) fn cut_process(&self) -> Option<Arc<CutProcess>> {
+        self.process.lock().as_ref()?.cuts.clone()
     }
 
     /// Ends the brick after a run. This breaks the reference cycle between the brick and its lead.
@@ -271,6 +289,12 @@ impl Brick {
         let since = process.promises.connect(client, Arc::clone(&sink), &newcomer);
         process.locks.connect(client, OP_VERSION, sink);
         process.locks.identify(client, MountId(mount));
+        if let Some(cuts) = &process.cuts {
+            let is_lead = owner == LEADING;
+            let pausing_process =
+                (options.promises && options.role == Role::Mount && !is_lead).then(|| owner.to_string());
+            cuts.connect(CutClient { id: client, changes: 0, pausing_process, is_lead });
+        }
         process
             .sessions
             .insert(client, Session { closed: Arc::new(closed), mount, root, alive: watch::Sender::default() });
@@ -304,6 +328,7 @@ impl Brick {
             if process.sessions.remove(&client).is_none() {
                 return;
             }
+            process.cuts.iter().for_each(|cuts| cuts.disconnect(client));
             (Arc::clone(&process.locks), Arc::clone(&process.promises))
         };
         locks.hold_for_return(client);
@@ -326,9 +351,11 @@ impl Brick {
         let (root, alive) = (session.root, session.alive.subscribe());
         ctx.client = client;
         let (promises, set) = (Arc::clone(&process.promises), process.lead.clone().map(|(_, role)| role));
+        let cuts = process.cuts.clone();
         Some(async move {
-            let (promises, set, ctx, alive) = (&promises, &set, &ctx, &alive);
+            let (promises, set, ctx, alive, cuts) = (&promises, &set, &ctx, &alive, &cuts);
             let one = |mut request: Request| async move {
+                cuts.iter().for_each(|cuts| cuts.count(client, &request));
                 match request.xdata_mut().as_mut().is_some_and(|xdata| xdata.remove(keys::LEAD).is_some()) {
                     true => lead(set.as_ref().ok_or(Errno::EOPNOTSUPP)?, ctx, request, alive.clone()).await,
                     false => perform(promises, ctx, root, request).await,

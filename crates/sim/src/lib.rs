@@ -28,6 +28,7 @@ pub mod rules;
 pub mod run;
 pub mod scenario;
 mod sets;
+mod snapshots;
 pub mod standstill;
 pub mod trace;
 mod walk;

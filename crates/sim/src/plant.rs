@@ -1,4 +1,4 @@
-//! Bugs planted on purpose, to show that the checkers find them. They live in the simulated connections only.
+//! Bugs planted on purpose, to show that the checkers find them. They live in the simulated connections and daemons only.
 
 use bytes::Bytes;
 use mortar_types::fop::{AckReply, DictReply, EntryReply, LkReply, LockType, ReadReply, RenameReply, WriteReply};
@@ -36,6 +36,10 @@ pub enum Plant {
     LoneLead,
     /// A brick that cannot be reached is taken for stopped, so that movers go on without it.
     PresumedStopped,
+    /// A snapshot is cut on one replica set after the other.
+    StaggeredCut,
+    /// Every brick that answers holds a snapshot.
+    TrustedCopies,
 }
 
 impl Plant {
@@ -59,6 +63,8 @@ impl Plant {
             "forgotten-id" => Self::ForgottenId,
             "lone-lead" => Self::LoneLead,
             "presumed-stopped" => Self::PresumedStopped,
+            "staggered-cut" => Self::StaggeredCut,
+            "trusted-copies" => Self::TrustedCopies,
             _ => return None,
         })
     }

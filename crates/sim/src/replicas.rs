@@ -181,6 +181,24 @@ pub(crate) async fn heal_to_the_end(set: &ReplicaSet, bricks: &[Arc<Brick>], has
     Err(format!("heal: does not converge, index {counts:?}, left {left}"))
 }
 
+/// The first inode that a walk from the root finds different in two copies.
+pub(crate) fn difference(one: &Tree, other: &Tree) -> Option<String> {
+    let mut waiting = vec![Gfid::ROOT];
+    while let Some(gfid) = waiting.pop() {
+        let node = one.nodes.get(&gfid)?;
+        let (first, second) = (facts(node, true), other.nodes.get(&gfid).map(|node| facts(node, true)));
+        if Some(&first) != second.as_ref() {
+            return Some(format!("{gfid}: {first} and {}", second.unwrap_or_default()));
+        }
+        waiting.extend(node.entries.iter().filter(|(name, _)| !is_parking(name)).map(|(_, gfid)| *gfid));
+    }
+    None
+}
+
+fn is_parking(name: &[u8]) -> bool {
+    name.starts_with(b".glusterfs-anonymous-inode-")
+}
+
 fn is_named(node: &Node) -> bool {
     node.is_dir() || node.nlink > 0
 }
@@ -192,8 +210,7 @@ fn facts(node: &Node, with_data: bool) -> String {
             .any(|own| key.starts_with(own))
     };
     let xattrs: BTreeMap<_, _> = node.xattrs.iter().filter(|(key, _)| is_healed(key)).collect();
-    let entries: BTreeMap<_, _> =
-        node.entries.iter().filter(|(name, _)| !name.starts_with(b".glusterfs-anonymous-inode-")).collect();
+    let entries: BTreeMap<_, _> = node.entries.iter().filter(|(name, _)| !is_parking(name)).collect();
     let data = if with_data { numbers(&node.data) } else { Vec::new() };
     let size = if with_data { node.data.len() } else { 0 };
     format!("mode {:o} links {} size {size} data {data:?} xattrs {xattrs:?} names {entries:?}", node.mode, node.nlink)

@@ -128,6 +128,8 @@ pub struct Setup {
     pub rule: Option<Rule>,
     /// Writers fill a limit instead of the scenario's own work.
     pub quota: bool,
+    /// Snapshots are cut while clients work. Needs `managed` and `caches`.
+    pub snapshots: bool,
     pub with_text: bool,
 }
 
@@ -153,6 +155,7 @@ impl Setup {
         patient: false,
         rule: None,
         quota: false,
+        snapshots: false,
         with_text: false,
     };
 
@@ -171,6 +174,11 @@ impl Setup {
         2 * spread_over / self.operations.max(1) as u64
     }
 
+    /// The pool takes no snapshot while a volume grows or shrinks.
+    pub(crate) const fn has_admin(&self) -> bool {
+        self.managed && !self.snapshots
+    }
+
     /// Why these choices do not go together.
     pub fn objection(&self) -> Option<&'static str> {
         let Self { scenario, faults, caches, rule, managed, patient, .. } = *self;
@@ -182,6 +190,8 @@ impl Setup {
             Some(
                 "--quota needs replica sets without a witness, and syncs nothing: leave out power-cut, blackout and pause",
             )
+        } else if self.snapshots && (rule.is_some() || self.quota) {
+            Some("--snapshots has its own work: leave out --rule and --quota")
         } else if patient && rule.is_none() {
             Some("--patient needs --rule")
         } else if rule.is_some_and(|rule| !rule.syncs()) && loses_unsynced {

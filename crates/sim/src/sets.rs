@@ -11,6 +11,8 @@
 //!
 //! The same clients, bricks and healers also play [`crate::rules`], on one replica set or on several.
 
+mod cuts;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -139,7 +141,8 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
         || setup.scenario == Scenario::TwoByTwo
             && !setup.unwitnessed
             && (rng.chance(50) || needs_witness || setup.faults.pair.is_some());
-    let sets = if setup.managed { 1 } else { setup.scenario.sets() };
+    bricks.iter().filter(|_| setup.snapshots).for_each(|brick| brick.take_snapshots());
+    let sets = if setup.has_admin() { 1 } else { setup.scenario.sets() };
     let pool = Pool::new(setup.scenario, sets, &net, trace).map_err(|error| error.to_string())?;
     if setup.scenario.bricks() == 2 {
         pool.set(fence::OPTION, if is_witnessed { fence::WITNESS } else { "none" })?;
@@ -168,6 +171,7 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
     }
     let result = match setup.rule {
         Some(rule) => play.run_rule(rule).await,
+        None if setup.snapshots => play.run_cuts().await,
         None => play.run().await,
     };
     trace.add_repeats(bricks.iter().map(|brick| brick.disk.repeats()).sum());
@@ -380,10 +384,10 @@ impl SetsPlay {
     ) -> impl Future<Output = Result<(), String>> + use<> {
         let (mut links, scenario) = (links.to_vec(), self.setup.scenario);
         let options = LinkOptions { promises: false, role: Role::Mover, ..self.link_options };
-        let members = if self.managed.is_some() && scenario.sets() > 1 { scenario.bricks() } else { 0 };
+        let members = if self.setup.has_admin() && scenario.sets() > 1 { scenario.bricks() } else { 0 };
         let movers: Vec<_> = (0..members).map(|number| self.connect(MOVING + number, options)).collect();
         links.extend(movers.clone());
-        let admin = self.managed.clone().map(|volume| {
+        let admin = self.managed.clone().filter(|_| self.setup.has_admin()).map(|volume| {
             let (bricks, has_shrunk) = (self.bricks.clone(), Arc::clone(&self.stage.has_shrunk));
             let reconnect = self.setup.faults.pair.map(|_| self.reconnect(MOVING + members, options));
             let admin = VolumeAdmin { volume, bricks, movers: movers.clone().into(), reconnect, has_shrunk };

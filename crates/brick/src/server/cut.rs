@@ -2,17 +2,17 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mortar_api::snapshot::{CutReport, CutStep, SnapshotAnswer};
 use mortar_logic::snapshot::PAUSE_MAX;
 use mortar_types::{ClientId, Errno, Gfid};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use super::Brick;
-use crate::upcall::LOST_AFTER;
+use crate::locks::Locks;
+use crate::upcall::{LOST_AFTER, PromiseLayer};
 
 /// Other bricks may have to wait for a silent mount, or read a long index.
 const FLUSHED_WITHIN: Duration = Duration::from_secs(60);
@@ -22,102 +22,148 @@ const MARKED_AFTER: Duration = LOST_AFTER.saturating_add(Duration::from_millis(5
 type Answering = oneshot::Sender<Result<SnapshotAnswer, Errno>>;
 type AskedStep = (CutStep, Answering);
 
+/// What a cut needs of a brick.
+pub trait CutBrick: Send + Sync + 'static {
+    /// Changes wait while it exists.
+    type Held: Send;
+
+    fn cuts(&self) -> &Cuts;
+    fn promises(&self) -> &PromiseLayer;
+    fn locks(&self) -> &Locks;
+    fn clients(&self) -> Vec<CutClient>;
+    /// Does the slow part of [`Self::report`] while applications still work.
+    fn find_accused(&self) -> impl Future<Output = Result<(), Errno>> + Send;
+    /// Waits for the changes under way.
+    fn hold_changes(&self) -> impl Future<Output = Self::Held> + Send;
+    /// What the disk says. It is unsettled if it has a dirty mark that no lock explains.
+    ///
+    /// # Errors
+    /// The marks cannot be read.
+    fn report(&self, locked: &HashSet<Gfid>) -> Result<CutReport, Errno>;
+    /// Lets changes go on at once. The future ends when the snapshot is on the disk.
+    fn take_snapshot(&self, number: u64, held: Self::Held) -> impl Future<Output = Result<(), Errno>> + Send;
+}
+
+#[derive(Clone, Debug)]
+pub struct CutClient {
+    pub id: ClientId,
+    /// How many it has sent, marks aside.
+    pub changes: u64,
+    /// The id of its process, if it is a mount that pauses.
+    pub pausing_process: Option<String>,
+    pub is_lead: bool,
+}
+
 #[derive(Default)]
-pub(super) struct Cuts {
+pub struct Cuts {
     /// The last cut's number, and the way to its task.
     running: Mutex<Option<(u64, mpsc::Sender<AskedStep>)>>,
     /// When the connection of a client that had changed something has last ended.
-    pub(super) writer_left: Mutex<Option<Instant>>,
+    writer_left: Mutex<Option<Instant>>,
 }
 
-impl Brick {
+impl Cuts {
+    /// Makes one step of the cut `number`.
+    ///
+    /// # Errors
     /// ETIMEDOUT: the brick has given the cut up.
-    pub(super) async fn step_of_cut(self: Arc<Self>, number: u64, step: CutStep) -> Result<SnapshotAnswer, Errno> {
+    pub async fn step(brick: Arc<impl CutBrick>, number: u64, step: CutStep) -> Result<SnapshotAnswer, Errno> {
         if step == CutStep::Flush {
             let (sender, steps) = mpsc::channel(1);
             // An earlier cut ends with its channel.
-            *self.cuts.running.lock() = Some((number, sender));
-            tokio::spawn(Arc::clone(&self).cut(number, steps));
+            *brick.cuts().running.lock() = Some((number, sender));
+            tokio::spawn(cut(Arc::clone(&brick), number, steps));
         }
-        let running = self.cuts.running.lock().clone().filter(|(running, _)| *running == number);
+        let running = brick.cuts().running.lock().clone().filter(|(running, _)| *running == number);
         let (answering, answer) = oneshot::channel();
         running.ok_or(Errno::ETIMEDOUT)?.1.send((step, answering)).await.map_err(|_| Errno::ETIMEDOUT)?;
         answer.await.unwrap_or(Err(Errno::ETIMEDOUT))
     }
 
-    async fn cut(self: Arc<Self>, number: u64, mut steps: mpsc::Receiver<AskedStep>) -> Option<()> {
-        let (upcall, store) = (&self.stack.upcall, &self.stack.store);
-        // The daemon may have stopped waiting.
-        let tell = |answering: Answering, answer| _ = answering.send(answer);
-        // Mounts go on by themselves after a timeout. They must not before that, because other bricks may not hold yet.
-        let mut next = async |wanted: CutStep, limit: Duration| {
-            let (step, answering) = timeout(limit, steps.recv()).await.ok()??;
-            if step == CutStep::Resume {
-                upcall.resume_mounts(number);
-                tell(answering, Ok(SnapshotAnswer::Done));
-                return None;
-            }
-            (step == wanted).then_some(answering)
-        };
-
-        let answering = next(CutStep::Flush, PAUSE_MAX).await?;
-        tokio::time::sleep(self.until_marked()).await;
-        let found = store.find_accused().await;
-        let (rules, mut before) = (upcall.change_rules().await, self.changes_by_client());
-        tell(answering, found.map(|()| SnapshotAnswer::Done));
-
-        let answering = next(CutStep::Pause, FLUSHED_WITHIN).await?;
-        let sessions = self.sessions();
-        let mounts = sessions.iter().filter(|session| session.pausing_process().is_some()).map(|session| session.id());
-        let mut quiet = upcall.pause_mounts(mounts.collect(), number, PAUSE_MAX / 2).await;
-        let paused =
-            sessions.iter().filter(|it| quiet.contains(&it.id())).filter_map(|it| it.pausing_process()).collect();
-        // A lead acts only while a mount waits for it.
-        quiet.extend(sessions.iter().filter(|session| session.is_lead()).map(|session| session.id()));
-        before.extend(self.changes_by_client().into_iter().filter(|(client, _)| quiet.contains(client)));
-        tell(answering, Ok(SnapshotAnswer::Done));
-
-        let answering = next(CutStep::Hold, PAUSE_MAX).await?;
-        let held = timeout(PAUSE_MAX / 2, store.hold_changes()).await.ok()?;
-        let report = self.is_unsettled(&quiet, &before).map(|is_unsettled| CutReport {
-            accused: store.accused(),
-            is_being_filled: store.is_being_filled(),
-            paused,
-            is_unsettled,
-            age_ms: self.age_ms(),
-        });
-        tell(answering, report.map(SnapshotAnswer::Report));
-
-        let answering = next(CutStep::Begin, PAUSE_MAX).await?;
-        let synced = store.take_snapshot(number, held);
-        drop(rules);
-        upcall.resume_mounts(number);
-        tell(answering, synced.await.map(|()| SnapshotAnswer::Done));
-        Some(())
+    /// The connection of a client that had sent so many `changes` has ended.
+    pub fn client_left(&self, changes: u64) {
+        if changes > 0 {
+            *self.writer_left.lock() = Some(Instant::now());
+        }
     }
 
     fn until_marked(&self) -> Duration {
-        self.cuts.writer_left.lock().map_or(Duration::ZERO, |left| MARKED_AFTER.saturating_sub(left.elapsed()))
+        self.writer_left.lock().map_or(Duration::ZERO, |left| MARKED_AFTER.saturating_sub(left.elapsed()))
     }
+}
 
-    fn changes_by_client(&self) -> HashMap<ClientId, u64> {
-        self.sessions().iter().map(|session| (session.id(), session.changes())).collect()
+/// Waits for the step `wanted`. Mounts go on by themselves after a timeout. They must not before that, because other
+/// bricks may not hold yet.
+async fn next(
+    steps: &mut mpsc::Receiver<AskedStep>,
+    (wanted, limit): (CutStep, Duration),
+    resume: impl FnOnce(),
+) -> Option<Answering> {
+    let (step, answering) = timeout(limit, steps.recv()).await.ok()??;
+    if step == CutStep::Resume {
+        resume();
+        tell(answering, Ok(SnapshotAnswer::Done));
+        return None;
     }
+    (step == wanted).then_some(answering)
+}
 
-    /// See [`CutReport::is_unsettled`]. `quiet`: the clients whose locks cover no change. `before`: how many changes each
-    /// client had sent when it should have stopped.
-    fn is_unsettled(&self, quiet: &HashSet<ClientId>, before: &HashMap<ClientId, u64>) -> Result<bool, Errno> {
-        let lockers = self.stack.locks.lockers(None);
-        let locked: HashSet<Gfid> = lockers.iter().map(|(gfid, _)| *gfid).collect();
-        let has_sent = |(client, changes): (&ClientId, &u64)| *changes > before.get(client).copied().unwrap_or(0);
-        let causes = [
-            ("a client that has not paused holds a lock", lockers.iter().any(|(_, client)| !quiet.contains(client))),
-            ("a client has sent a change", self.changes_by_client().iter().any(has_sent)),
-            ("a client has just gone", !self.until_marked().is_zero()),
-            ("a dirty mark waits for its heal", self.stack.store.has_orphaned_mark(|gfid| locked.contains(&gfid))?),
-        ];
-        let cause = causes.into_iter().find(|(_, is_so)| *is_so);
-        cause.inspect(|(cause, _)| tracing::info!(cause, "the copies may differ at this cut of a snapshot"));
-        Ok(cause.is_some())
-    }
+fn tell(answering: Answering, answer: Result<SnapshotAnswer, Errno>) {
+    // The daemon may have stopped waiting.
+    drop(answering.send(answer));
+}
+
+async fn cut(brick: Arc<impl CutBrick>, number: u64, mut steps: mpsc::Receiver<AskedStep>) -> Option<()> {
+    let promises = brick.promises();
+    let resume = || promises.resume_mounts(number);
+
+    let answering = next(&mut steps, (CutStep::Flush, PAUSE_MAX), resume).await?;
+    tokio::time::sleep(brick.cuts().until_marked()).await;
+    let found = brick.find_accused().await;
+    let rules = promises.change_rules().await;
+    let mut before: HashMap<ClientId, u64> = brick.clients().iter().map(|it| (it.id, it.changes)).collect();
+    tell(answering, found.map(|()| SnapshotAnswer::Done));
+
+    let answering = next(&mut steps, (CutStep::Pause, FLUSHED_WITHIN), resume).await?;
+    let clients = brick.clients();
+    let mounts = clients.iter().filter(|it| it.pausing_process.is_some()).map(|it| it.id).collect();
+    let mut quiet = promises.pause_mounts(mounts, number, PAUSE_MAX / 2).await;
+    let paused =
+        clients.iter().filter(|it| quiet.contains(&it.id)).filter_map(|it| it.pausing_process.clone()).collect();
+    // A lead acts only while a mount waits for it.
+    quiet.extend(clients.iter().filter(|it| it.is_lead).map(|it| it.id));
+    before.extend(brick.clients().iter().filter(|it| quiet.contains(&it.id)).map(|it| (it.id, it.changes)));
+    tell(answering, Ok(SnapshotAnswer::Done));
+
+    let answering = next(&mut steps, (CutStep::Hold, PAUSE_MAX), resume).await?;
+    let held = timeout(PAUSE_MAX / 2, brick.hold_changes()).await.ok()?;
+    tell(answering, report(&*brick, &quiet, &before).map(|it| SnapshotAnswer::Report(CutReport { paused, ..it })));
+
+    let answering = next(&mut steps, (CutStep::Begin, PAUSE_MAX), resume).await?;
+    let synced = brick.take_snapshot(number, held);
+    drop(rules);
+    resume();
+    tell(answering, synced.await.map(|()| SnapshotAnswer::Done));
+    Some(())
+}
+
+/// `quiet`: the clients whose locks cover no change. `before`: how many changes each client had sent when it should have
+/// stopped.
+fn report(
+    brick: &impl CutBrick,
+    quiet: &HashSet<ClientId>,
+    before: &HashMap<ClientId, u64>,
+) -> Result<CutReport, Errno> {
+    let lockers = brick.locks().lockers(None);
+    let report = brick.report(&lockers.iter().map(|(gfid, _)| *gfid).collect())?;
+    let has_sent = |client: &CutClient| client.changes > before.get(&client.id).copied().unwrap_or(0);
+    let causes = [
+        ("a client that has not paused holds a lock", lockers.iter().any(|(_, client)| !quiet.contains(client))),
+        ("a client has sent a change", brick.clients().iter().any(has_sent)),
+        ("a client has just gone", !brick.cuts().until_marked().is_zero()),
+        ("a dirty mark waits for its heal", report.is_unsettled),
+    ];
+    let cause = causes.into_iter().find(|(_, is_so)| *is_so);
+    cause.inspect(|(cause, _)| tracing::info!(cause, "the copies may differ at this cut of a snapshot"));
+    Ok(CutReport { is_unsettled: cause.is_some(), ..report })
 }

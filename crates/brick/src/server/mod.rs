@@ -63,6 +63,7 @@ use crate::store::Store;
 use crate::upcall::PromiseLayer;
 
 use counters::Counters;
+pub use cut::{CutBrick, CutClient, Cuts};
 use file_usage::FileUsage;
 use gids::Gids;
 pub use lead::LeadRole;
@@ -121,7 +122,7 @@ pub struct Brick {
     options: RwLock<Arc<ServerOptions>>,
     sessions: Mutex<HashMap<ClientId, Arc<ClientSession>>>,
     moves: moves::Moves,
-    cuts: cut::Cuts,
+    cuts: Cuts,
     gids: Gids,
     /// Limits the memory that replies to large reads take.
     room: Room,
@@ -155,7 +156,7 @@ impl Brick {
             options: RwLock::new(Arc::new(options)),
             sessions: Mutex::new(HashMap::new()),
             moves: moves::Moves::default(),
-            cuts: cut::Cuts::default(),
+            cuts: Cuts::default(),
             gids: Gids::default(),
             room: Room::default(),
             began: Instant::now(),

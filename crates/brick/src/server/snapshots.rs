@@ -1,14 +1,18 @@
 //! Answers the node's daemon about snapshots, and runs the heals of them.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mortar_api::snapshot::{Holdings, PastHeal, SnapshotAnswer, SnapshotQuestion};
+use mortar_api::snapshot::{CutReport, Holdings, PastHeal, SnapshotAnswer, SnapshotQuestion};
 use mortar_logic::snapshot::YOUNG_MS;
-use mortar_types::{Errno, Fops};
+use mortar_types::{Errno, Fops, Gfid};
 use tokio::task::JoinHandle;
 
-use super::{Brick, WantedFolder};
+use super::{Brick, ClientSession, CutBrick, CutClient, Cuts, WantedFolder};
+use crate::locks::Locks;
+use crate::store::AtRest;
+use crate::upcall::PromiseLayer;
 
 /// How long the daemon's question waits for the end of a heal.
 const AWAITED_FOR: Duration = Duration::from_secs(2);
@@ -34,7 +38,7 @@ impl Brick {
     pub async fn answer(self: Arc<Self>, question: SnapshotQuestion) -> Result<SnapshotAnswer, Errno> {
         let store = &self.stack.store;
         let frees = match question {
-            SnapshotQuestion::Cut { number, step } => return self.step_of_cut(number, step).await,
+            SnapshotQuestion::Cut { number, step } => return Cuts::step(self, number, step).await,
             SnapshotQuestion::Heal(wanted) => return self.heal_snapshot(wanted).await,
             SnapshotQuestion::Abandon { number } => {
                 store.abandon_snapshot(number);
@@ -65,5 +69,54 @@ impl Brick {
         };
         *running = None;
         answer
+    }
+}
+
+impl CutBrick for Brick {
+    type Held = AtRest;
+
+    fn cuts(&self) -> &Cuts {
+        &self.cuts
+    }
+
+    fn promises(&self) -> &PromiseLayer {
+        &self.stack.upcall
+    }
+
+    fn locks(&self) -> &Locks {
+        &self.stack.locks
+    }
+
+    fn clients(&self) -> Vec<CutClient> {
+        let client = |it: &Arc<ClientSession>| CutClient {
+            id: it.id(),
+            changes: it.changes(),
+            pausing_process: it.pausing_process(),
+            is_lead: it.is_lead(),
+        };
+        self.sessions().iter().map(client).collect()
+    }
+
+    async fn find_accused(&self) -> Result<(), Errno> {
+        self.stack.store.find_accused().await
+    }
+
+    async fn hold_changes(&self) -> AtRest {
+        self.stack.store.hold_changes().await
+    }
+
+    fn report(&self, locked: &HashSet<Gfid>) -> Result<CutReport, Errno> {
+        let store = &self.stack.store;
+        Ok(CutReport {
+            accused: store.accused(),
+            is_being_filled: store.is_being_filled(),
+            is_unsettled: store.has_orphaned_mark(|gfid| locked.contains(&gfid))?,
+            age_ms: self.age_ms(),
+            ..CutReport::default()
+        })
+    }
+
+    fn take_snapshot(&self, number: u64, held: AtRest) -> impl Future<Output = Result<(), Errno>> + Send {
+        self.stack.store.take_snapshot(number, held)
     }
 }

@@ -24,6 +24,8 @@ use mortar_types::Gfid;
 
 /// A mount pauses, and a brick holds changes back, for no longer than this.
 pub const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// All bricks must hold changes back before the first mount goes on by itself.
+pub const HELD_WITHIN: Duration = PAUSE_MAX.saturating_sub(Duration::from_millis(200));
 
 /// For this long after a brick's start, mounts may still be making up for what a power cut has taken from it.
 pub const YOUNG_MS: u64 = 15_000;

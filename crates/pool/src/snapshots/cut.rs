@@ -6,7 +6,7 @@ use futures::future::join_all;
 use mortar_api::snapshot::{CutStep, SnapshotAnswer, SnapshotQuestion};
 use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::{Volume, fence};
-use mortar_logic::snapshot::{CutMember, Holders, NoHolder, PAUSE_MAX, holders};
+use mortar_logic::snapshot::{CutMember, HELD_WITHIN, Holders, NoHolder, PAUSE_MAX, holders};
 use tokio::time::Instant;
 
 use super::{ANSWERED_WITHIN, ask_brick, holdings};
@@ -18,8 +18,6 @@ const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(300);
 const FLUSHED_WITHIN: Duration = Duration::from_secs(30);
 /// A brick syncs its whole file system.
 const SYNCED_WITHIN: Duration = Duration::from_secs(100);
-/// All bricks must hold changes back before the first mount goes on by itself.
-const HELD_WITHIN: Duration = PAUSE_MAX.saturating_sub(Duration::from_millis(200));
 
 /// A snapshot that is on the disks of its holders.
 pub(super) struct Taken {

@@ -145,6 +145,7 @@ fn tell(arguments: &Arguments, seed: u64, failure: &str, told: usize) {
         (setup.sharded, " --sharded"),
         (setup.patient, " --patient"),
         (setup.quota, " --quota"),
+        (setup.snapshots, " --snapshots"),
     ];
     let plant = flags.iter().filter(|(is_set, _)| *is_set).fold(plant, |text, (_, flag)| text + flag);
     let plant = if let Some(rule) = setup.rule { format!("{plant} --rule {}", rule.name()) } else { plant };
@@ -238,6 +239,9 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             "--drafts" => arguments.setup.drafts = true,
             "--patient" => arguments.setup.patient = true,
             "--quota" => arguments.setup.quota = true,
+            "--snapshots" => {
+                arguments.setup = Setup { snapshots: true, managed: true, caches: true, ..arguments.setup };
+            }
             "--folders" => arguments.setup.folders = true,
             "--unlisted" => arguments.setup.unlisted = true,
             "--managed" => arguments.setup.managed = true,

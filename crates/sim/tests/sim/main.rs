@@ -10,3 +10,4 @@ mod quota;
 mod rules;
 mod seeds;
 mod sets;
+mod snapshots;

@@ -351,9 +351,7 @@ impl Session for ClientSession {
     }
 
     fn disconnected(&self) {
-        if self.changes() > 0 {
-            *self.brick.cuts.writer_left.lock() = Some(Instant::now());
-        }
+        self.brick.cuts.client_left(self.changes());
         self.brick.sessions.lock().remove(&self.id());
         if self.heir.get().is_none() && !self.connection.was_left() {
             self.brick.stack.upcall.lose(self.id());
