@@ -157,7 +157,10 @@ fn report(
     let lockers = brick.locks().lockers(None);
     let report = brick.report(&lockers.iter().map(|(gfid, _)| *gfid).collect())?;
     let has_sent = |client: &CutClient| client.changes > before.get(&client.id).copied().unwrap_or(0);
+    // It may have lost its locks, or have needed none.
+    let hangs = |it: &CutClient| it.pausing_process.is_some() && !quiet.contains(&it.id) && it.changes > 0;
     let causes = [
+        ("a mount that has made changes does not pause", brick.clients().iter().any(hangs)),
         ("a client that has not paused holds a lock", lockers.iter().any(|(_, client)| !quiet.contains(client))),
         ("a client has sent a change", brick.clients().iter().any(has_sent)),
         ("a client has just gone", !brick.cuts().until_marked().is_zero()),

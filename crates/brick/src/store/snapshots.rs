@@ -5,6 +5,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use mortar_api::snapshot::{Holdings, PastReport};
+use mortar_logic::snapshot::is_orphaned;
 use mortar_logic::snapshot::past::{self, PastQuestion};
 use mortar_sys::{Result, dirents, xattr};
 use mortar_types::keys::{XATTR_AFR_DIRTY, XATTR_AFR_PREFIX};
@@ -126,13 +127,11 @@ impl Store {
         keys.filter_map(|key| key.strip_prefix(XATTR_AFR_PREFIX)).map(str::to_owned).collect()
     }
 
-    /// Whether an inode has a dirty mark of a client that no longer holds a lock on it.
+    /// Whether an inode has a dirty mark that no lock explains.
     pub(crate) fn has_orphaned_mark(&self, is_locked: impl Fn(Gfid) -> bool) -> Result<bool> {
         for gfid in self.brick.indexed(VirtualDir::Dirty)? {
             let marks = self.brick.marks(gfid)?;
-            let dirty = marks.iter().filter(|(key, _)| key == XATTR_AFR_DIRTY);
-            let mut counts = dirty.flat_map(|(_, value)| value.as_chunks().0).map(|count| u32::from_be_bytes(*count));
-            if counts.any(|count| count > u32::from(is_locked(gfid))) {
+            if marks.iter().any(|(key, value)| key == XATTR_AFR_DIRTY && is_orphaned(value, is_locked(gfid))) {
                 return Ok(true);
             }
         }

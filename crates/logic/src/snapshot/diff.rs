@@ -48,8 +48,10 @@ impl InodeDiff {
 
     /// The contents are equal outside these ranges.
     pub fn differing(&self) -> Vec<Range<u64>> {
-        let whole = 0..[&self.before, &self.after].into_iter().flatten().map(|it| it.size).max().unwrap_or(0);
-        if self.is_broken { vec![whole] } else { self.ranges.clone() }
+        let sides = || [&self.before, &self.after].into_iter().flatten();
+        let whole = 0..sides().map(|it| it.size).max().unwrap_or(0);
+        // A brick keeps a removed inode for a while.
+        if self.is_broken || sides().any(|it| it.links.is_empty()) { vec![whole] } else { self.ranges.clone() }
     }
 
     fn is_modified(&self) -> bool {
@@ -241,6 +243,13 @@ mod tests {
         let diff = VolumeDiff { inodes: [(gfid(3), piece.clone())].into() };
         assert_eq!(diff.missing(&[gfid(3)]), [gfid(2), shard::PIECES]);
         assert_eq!(listed([base, piece]), "Modified /image");
+    }
+
+    #[test]
+    fn a_removed_piece_differs_although_its_brick_still_keeps_it() {
+        let after = Some(Outline { size: 10, ..Outline::default() });
+        let piece = InodeDiff { after, before: outline(FILE, &[(2, "piece")]), ..InodeDiff::default() };
+        assert_eq!(piece.differing().first(), Some(&(0..10)));
     }
 
     #[test]

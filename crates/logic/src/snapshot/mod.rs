@@ -22,6 +22,8 @@ use std::time::Duration;
 use mortar_api::snapshot::CutReport;
 use mortar_types::Gfid;
 
+use crate::replicate::changelog::{Changelog, Slot};
+
 /// A mount pauses, and a brick holds changes back, for no longer than this.
 pub const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// All bricks must hold changes back before the first mount goes on by itself.
@@ -102,6 +104,13 @@ impl FromStr for SnapshotTerms {
         let kept = words.map(|word| Ok((word.trim_end_matches('+').parse()?, word.ends_with('+'))));
         Ok(Self { last, kept: kept.collect::<Result<_, Self::Err>>()?, is_closed: text.ends_with(",closed") })
     }
+}
+
+/// Whether the value of a dirty mark stands for a change that has failed, while all clients are at rest. A lock that is
+/// kept between writes explains one count of the contents.
+pub fn is_orphaned(dirty: &[u8], is_locked: bool) -> bool {
+    let explained = Changelog::in_slot(Slot::Data, is_locked.into());
+    Changelog::from_bytes(dirty).is_some_and(|dirty| !dirty.is_clean() && dirty != explained)
 }
 
 /// A brick of a replica set at a cut.
@@ -188,6 +197,13 @@ mod tests {
     #[test]
     fn copies_that_may_differ_leave_one_holder() {
         assert_eq!(chosen(3, false, |set| said(&mut set[2]).is_unsettled = true), Ok(vec![0]));
+    }
+
+    #[test]
+    fn a_lock_explains_no_dirty_mark_of_names() {
+        let orphaned = |counts: [u32; 3], is_locked| is_orphaned(&Changelog(counts).to_bytes(), is_locked);
+        assert!(!orphaned([1, 0, 0], true) && !orphaned([0; 3], false));
+        assert!(orphaned([1, 0, 0], false) && orphaned([2, 0, 0], true) && orphaned([0, 0, 1], true));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use mortar_brick::locks::Locks;
 use mortar_brick::server::{CutBrick, CutClient, Cuts};
 use mortar_brick::upcall::PromiseLayer;
 use mortar_fakes::disk::{Disk, Node, Tree};
+use mortar_logic::snapshot::is_orphaned;
 use mortar_types::{ClientId, Context, Effect, Errno, Fops, Gfid, Outcome, Reply, Request, keys};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
@@ -72,16 +73,10 @@ impl CutProcess {
     }
 }
 
-/// The names of a node's marks, each with its highest counter.
-fn marks(node: &Node) -> impl Iterator<Item = (&String, u32)> {
-    let marks = node.xattrs.iter().filter(|(key, _)| key.starts_with(keys::XATTR_AFR_PREFIX));
-    marks.filter_map(|(key, value)| Some((key, value.as_chunks().0.iter().map(|it| u32::from_be_bytes(*it)).max()?)))
-}
-
 fn accused(tree: &Tree) -> BTreeSet<String> {
-    let marks = tree.pending.iter().filter_map(|gfid| tree.nodes.get(gfid)).flat_map(|node| marks(node));
-    let accusing = marks.filter(|(key, count)| *count > 0 && *key != keys::XATTR_AFR_DIRTY);
-    accusing.map(|(key, _)| key[keys::XATTR_AFR_PREFIX.len()..].to_owned()).collect()
+    let xattrs = tree.pending.iter().filter_map(|gfid| tree.nodes.get(gfid)).flat_map(|node| &node.xattrs);
+    let raised = xattrs.filter(|(key, value)| *key != keys::XATTR_AFR_DIRTY && value.iter().any(|byte| *byte != 0));
+    raised.filter_map(|(key, _)| key.strip_prefix(keys::XATTR_AFR_PREFIX)).map(str::to_owned).collect()
 }
 
 impl CutBrick for CutProcess {
@@ -114,14 +109,13 @@ impl CutBrick for CutProcess {
 
     fn report(&self, locked: &HashSet<Gfid>) -> Result<CutReport, Errno> {
         let (disk, tree) = (&self.barrier.disk, self.barrier.disk.tree());
-        let is_orphaned = |node: &Arc<Node>| {
-            marks(node)
-                .any(|(key, count)| key == keys::XATTR_AFR_DIRTY && count > u32::from(locked.contains(&node.gfid)))
+        let has_orphaned_mark = |node: &Arc<Node>| {
+            node.xattrs.get(keys::XATTR_AFR_DIRTY).is_some_and(|dirty| is_orphaned(dirty, locked.contains(&node.gfid)))
         };
         Ok(CutReport {
             accused: &accused(&tree) | &*self.accused.lock(),
             is_being_filled: disk.is_filling(),
-            is_unsettled: tree.dirty.iter().filter_map(|gfid| tree.nodes.get(gfid)).any(is_orphaned),
+            is_unsettled: tree.dirty.iter().filter_map(|gfid| tree.nodes.get(gfid)).any(has_orphaned_mark),
             age_ms: self.started.elapsed().as_millis() as u64,
             ..CutReport::default()
         })

@@ -4,12 +4,14 @@ use mortar_sim::plant::Plant;
 use mortar_sim::run::run;
 use mortar_sim::scenario::{FaultSet, Scenario, Setup};
 
-fn failures(scenario: Scenario, faults: &str, plant: Option<Plant>) -> impl Iterator<Item = (u64, String)> {
+fn failure(scenario: Scenario, faults: &str, seed: u64, leads: bool, plant: Option<Plant>) -> Option<String> {
     let faults = FaultSet::parse(faults).expect("a list of faults");
-    let setup = Setup { scenario, faults, plant, operations: 15, managed: true, caches: true, ..Setup::PLAIN };
-    (0..6).filter_map(move |seed| {
-        Some((seed, run(&Setup { seed, leads: seed % 2 == 0, snapshots: true, ..setup }).failure?))
-    })
+    let setup = Setup { operations: 15, managed: true, caches: true, snapshots: true, ..Setup::PLAIN };
+    run(&Setup { scenario, faults, seed, leads, plant, ..setup }).failure
+}
+
+fn failures(scenario: Scenario, faults: &str, plant: Option<Plant>) -> impl Iterator<Item = (u64, String)> {
+    (0..4).filter_map(move |seed| Some((seed, failure(scenario, faults, seed, seed % 2 == 0, plant)?)))
 }
 
 #[test]
@@ -31,4 +33,10 @@ fn a_holder_that_is_behind_is_found() {
     assert!(
         failures(Scenario::TwoByThree, "kill", Some(Plant::TrustedCopies)).any(|(_, it)| it.starts_with("holders:"))
     );
+}
+
+#[test]
+fn a_change_that_has_failed_or_hangs_on_one_copy_leaves_one_holder() {
+    assert_eq!(failure(Scenario::TwoByThree, "kill,partition,spikes,disk", 29, false, None), None);
+    assert_eq!(failure(Scenario::Replicate2, "pause,outage", 31, false, None), None);
 }

@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use mortar_set::Quiet;
 use mortar_types::fop::Lk;
-use mortar_types::{Context, Fd, Fops, Moment, Outcome, Upcall};
+use mortar_types::{Context, Fd, Fops, Moment, Outcome, RecallGuard, Recalled, Upcall};
 use mortar_wire::volfile::Volfile;
 use tokio::time::Instant;
 
@@ -96,7 +96,12 @@ impl Switch {
         if has_grown {
             *core.absences.grown_at.lock() = Some(Instant::now());
         }
+        let has_other_snaps = after.snapshot_directory() != before.snapshot_directory();
         core.graph.store(Arc::new(after));
+        if has_other_snaps {
+            // Caches know that `.snaps` is there, or missing, in any directory.
+            core.tell(Upcall::Recall { id: 0, what: [Recalled::everything()].into(), release: RecallGuard::default() });
+        }
         retire();
         *core.absences.bricks_answer.lock() = None;
         core.tell(Upcall::BricksChanged);

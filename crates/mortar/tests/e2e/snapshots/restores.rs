@@ -91,6 +91,10 @@ fn a_restored_spool_is_sound_and_has_every_acknowledged_mail() {
     }
 }
 
+fn tool(name: &str) -> String {
+    format!("setpriv --reuid cyrus --regid mail --clear-groups /usr/lib/cyrus/bin/{name} -C /run/imap/imapd.conf")
+}
+
 fn mail() -> Result<()> {
     let lab = cluster::imap0()?;
     cluster::mount_spool(&lab)?;
@@ -107,16 +111,16 @@ fn mail() -> Result<()> {
         Script::run(&lab, "kolab", "verify", include_str!("../mail/verify.py"), &ledger.display().to_string(), PATIENCE)
     };
     cyrus::stop(kolab)?;
-    kolab.ok(&format!("rm -r {}/user/anna", cluster::SPOOL))?;
-    let berta = || kolab.ok(&format!("cd {}/user/berta && {PRINT}", cluster::SPOOL));
+    let [anna, berta] = ["anna", "berta"].map(|user| kolab.ok(&format!("{} user.{user}", tool("mbpath"))));
+    let (anna, berta) = (anna?.trim().to_owned(), berta?.trim().to_owned());
+    kolab.ok(&format!("rm -r {anna}"))?;
+    let berta = || kolab.ok(&format!("cd {berta} && {PRINT}"));
     let untouched = berta()?;
-    gluster(&lab, "snapshot restore s path /user/anna")?;
+    gluster(&lab, &format!("snapshot restore s path {}", anna.trim_start_matches(cluster::SPOOL)))?;
     ensure!(berta()? == untouched, "the restore has left its folder");
     gluster(&lab, "snapshot restore s path /")?;
     // A delivery that the snapshot has cut may have left a file that the index lacks.
-    let check = "setpriv --reuid cyrus --regid mail --clear-groups /usr/lib/cyrus/bin/reconstruct -C /run/imap/imapd.conf \
-                 -n -G -r user.anna user.berta 2>&1";
-    let said = kolab.ok(check)?;
+    let said = kolab.ok(&format!("{} -n -G -r user.anna user.berta 2>&1", tool("reconstruct")))?;
     let is_harmless = |line: &str| ["user.anna", "user.berta"].contains(&line) || line.ends_with("found - adding");
     ensure!(said.contains("user.berta") && said.lines().all(is_harmless), "{said}");
     cyrus::start_again(kolab)?;
