@@ -57,6 +57,21 @@ groups:
         annotations:
           summary: 'A folder, user or group is beyond the soft limit of its quota.'
           description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain folder-filling'
+      - alert: MortarSnapshotMissing
+        expr: max without (instance, job) (mortar_finding{code="snapshot-missing"}) > 0
+        annotations:
+          summary: 'A brick lacks snapshots that its replica set should have.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain snapshot-missing'
+      - alert: MortarScheduleFailing
+        expr: max without (instance, job) (mortar_finding{code="schedule-failing"}) > 0
+        annotations:
+          summary: 'A schedule cannot take its snapshot.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain schedule-failing'
+      - alert: MortarRestoreUnfinished
+        expr: max without (instance, job) (mortar_finding{code="restore-unfinished"}) > 0
+        annotations:
+          summary: 'A restore or a clone has ended half-way.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain restore-unfinished'
       - alert: MortarDiskReadOnly
         expr: max without (instance, job) (mortar_finding{code="disk-read-only"}) > 0
         annotations:

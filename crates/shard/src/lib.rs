@@ -45,6 +45,11 @@ impl Shard {
         recalls::listen(&layer);
         Arc::new(Self { layer })
     }
+
+    /// Stores at once the times and block counts that would follow their writes a moment later.
+    pub async fn store_times(&self) {
+        steps::timers::pay_all(&self.layer).await;
+    }
 }
 
 #[async_trait]

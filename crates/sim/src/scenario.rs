@@ -190,8 +190,8 @@ impl Setup {
             Some(
                 "--quota needs replica sets without a witness, and syncs nothing: leave out power-cut, blackout and pause",
             )
-        } else if self.snapshots && (rule.is_some() || self.quota) {
-            Some("--snapshots has its own work: leave out --rule and --quota")
+        } else if self.snapshots && (rule.is_some() || self.quota || faults.blackout) {
+            Some("--snapshots has its own work, which syncs nothing: leave out --rule, --quota and blackout")
         } else if patient && rule.is_none() {
             Some("--patient needs --rule")
         } else if rule.is_some_and(|rule| !rule.syncs()) && loses_unsynced {

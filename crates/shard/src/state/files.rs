@@ -123,6 +123,14 @@ impl Files {
         self.all_changed.fetch_max(self.tick().0, Ordering::SeqCst);
     }
 
+    /// The files whose base is owed something.
+    pub(crate) fn owing(&self) -> Vec<Arc<File>> {
+        let mut files: Vec<Arc<File>> = self.table.lock().files.values().flatten().cloned().collect();
+        files.retain(|file| file.memory.lock().is_payment_due);
+        files.sort_by_key(|file| file.gfid);
+        files
+    }
+
     pub(crate) fn was_all_recalled_after(&self, tick: Tick) -> bool {
         tick.0 < self.all_changed.load(Ordering::SeqCst)
     }

@@ -134,6 +134,12 @@ impl Target<'_> {
     }
 }
 
+pub(crate) async fn pay_all(layer: &Arc<Layer>) {
+    let (files, ctx) = (layer.files.owing(), &Context::default());
+    let paying = files.iter().map(|file| Target { layer, ctx, file, fd: Fd::ANONYMOUS }.pay());
+    futures::future::join_all(paying.collect::<Vec<_>>()).await;
+}
+
 fn recall_contents(layer: &Layer, file: &File, release: RecallGuard) {
     let what = [Recalled { gfid: file.gfid, flags: Recalled::SIZE, name: None }].into();
     layer.tell(Upcall::Recall { id: 0, what, release });

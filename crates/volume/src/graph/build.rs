@@ -162,7 +162,7 @@ pub(super) struct Layer {
     brick: Option<Arc<BrickClient>>,
     set: Option<BrickSet>,
     pub(super) distribute: Option<Arc<Distribute>>,
-    shard: Option<Arc<Shard>>,
+    pub(super) shard: Option<Arc<Shard>>,
     /// The section that the layer was built from.
     section: VolfileVolume,
     below: Vec<Arc<dyn Fops>>,

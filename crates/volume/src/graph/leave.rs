@@ -13,6 +13,13 @@ const QUIESCE_LIMIT: Duration = Duration::from_secs(5);
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(20);
 
 impl Graph {
+    /// Completes what the layers do after they have answered a change.
+    pub(crate) async fn complete_changes(&self) {
+        if let Some(shard) = self.layers.values().find_map(|layer| layer.shard.as_ref()) {
+            shard.store_times().await;
+        }
+    }
+
     /// Releases the locks and marks that the replicate layers hold, so that no dirty mark is left for the healer, and
     /// hands the unsynced changes over. A brick that does not answer must not keep the process alive: its marks are healed
     /// when it returns.

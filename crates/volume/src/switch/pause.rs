@@ -23,6 +23,7 @@ impl SwitchCore {
             let (closed, mut resumed) = (core.gate.close(), core.resumed.subscribe());
             let answering = async {
                 if closed.drained(PAUSE_MAX).await {
+                    core.graph.load_full().complete_changes().await;
                     release = None;
                 }
                 std::future::pending::<()>().await;
