@@ -21,13 +21,13 @@ impl Counters {
     pub(super) fn count(
         &self,
         kind: FopKind,
-        is_led: bool,
+        tells_of_disk: bool,
         began: Option<Instant>,
         outcome: &Outcome<Reply>,
     ) -> Duration {
         match outcome {
             Ok(Reply::ReadReply(read)) => self.traffic.reads.count(read.data.len()),
-            Err(failure) if !is_led && may_be_of_the_disk(failure) => {
+            Err(failure) if tells_of_disk && may_be_of_the_disk(failure) => {
                 self.io_errors.fetch_add(1, Ordering::Relaxed);
             }
             _ => {}

@@ -58,8 +58,9 @@ fn change_line(change: &PathChange) -> String {
         PathChangeKind::Added => '+',
         PathChangeKind::Modified => 'M',
     };
-    let from = change.from.as_ref().map(|from| format!("{from} -> ")).unwrap_or_default();
-    format!("{sign} {from}{}{}\n", change.path, if change.is_directory && change.path != "/" { "/" } else { "" })
+    let slash = if change.is_directory && change.path != "/" { "/" } else { "" };
+    let from = change.from.as_ref().map(|from| format!("{from}{slash} -> ")).unwrap_or_default();
+    format!("{sign} {from}{}{slash}\n", change.path)
 }
 
 /// The time left is that of the names which are known so far.

@@ -133,16 +133,19 @@ fn bricks_of(volume: &Volume, snapshot: &Snapshot, held: &[Result<Holdings, Stri
     bricks.collect()
 }
 
-async fn delete(node: &Node, request: &DeleteSnapshots) -> Result<SnapshotList, Error> {
+/// Under the volume's lock, so that it waits for a restore.
+async fn delete(node: &Arc<Node>, request: &DeleteSnapshots) -> Result<SnapshotList, Error> {
     let (view, mut answer) = (node.view(), SnapshotList::default());
     for (volume, snapshots) in selected(&view.state, &request.of)? {
-        snapshots::delete(node, volume, &snapshots).await?;
+        let (own, of, all) = (Arc::clone(node), volume.clone(), snapshots.iter().copied().cloned().collect::<Vec<_>>());
+        let deleting = async move { snapshots::delete(&own, &of, &all.iter().collect::<Vec<_>>()).await };
+        under_lock(node, &volume.name, deleting).await?;
         answer.snapshots.extend(snapshots.iter().map(|snapshot| listed(&view.state, volume, snapshot)));
     }
     Ok(answer)
 }
 
-async fn activate(node: &Node, request: &ActivateSnapshot) -> Result<SnapshotList, Error> {
+async fn activate(node: &Arc<Node>, request: &ActivateSnapshot) -> Result<SnapshotList, Error> {
     let (view, ActivateSnapshot { name, is_active, force }) = (node.view(), request.clone());
     let (volume, snapshot) = find(&view.state, &name)?;
     if snapshot.is_active == is_active && !force {
@@ -150,7 +153,8 @@ async fn activate(node: &Node, request: &ActivateSnapshot) -> Result<SnapshotLis
         return Err(Error::new(ErrorKind::Conflict, format!("Snapshot {name} is already {state}.")));
     }
     let change = SnapshotChange::Activate { id: snapshot.id, is_active };
-    node.write(Command::ChangeSnapshots { volume: volume.name.clone(), change }).await?;
+    let (own, command) = (Arc::clone(node), Command::ChangeSnapshots { volume: volume.name.clone(), change });
+    under_lock(node, &volume.name, async move { own.write(command).await.map(drop) }).await?;
     let number = &snapshot.number;
     until_followed(node, volume, |brick| brick.active.contains(number) == (is_active && brick.held.contains(number)))
         .await;

@@ -32,6 +32,7 @@ use crate::snapshots::{self, changes, listed, stamped};
 use crate::volgen::{self, Trust};
 use crate::{connect, observe};
 
+const UNDO_PREFIX: &str = "undo-";
 /// The options that a clone does not get: they are set by other commands, or would keep the copy from being written.
 const NOT_CLONED: [&str; 6] = [
     "features.quota",
@@ -123,14 +124,19 @@ async fn prepare(
     let view = node.view();
     let volume = Node::find_volume(&view.state, name)?;
     let source = open(node, volume, snapshot).await?;
-    check_path(&source, path).await.map_err(|error| {
+    let checked = match check_path(&source, path).await {
+        // The restore that it undoes has brought the path back.
+        Err(RestoreError::Missing(_)) if snapshot.name.starts_with(UNDO_PREFIX) => Ok(()),
+        checked => checked,
+    };
+    checked.map_err(|error| {
         let kind = if matches!(error, RestoreError::Missing(_)) { ErrorKind::NotFound } else { ErrorKind::Unreachable };
         Error::new(kind, format!("Nothing is restored from {}: {error}", snapshot.name))
     })?;
-    let mut undo = stamped(&format!("undo-{name}"));
+    let mut undo = stamped(&format!("{UNDO_PREFIX}{name}"));
     while view.state.snapshot(&undo).is_ok() {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        undo = stamped(&format!("undo-{name}"));
+        undo = stamped(&format!("{UNDO_PREFIX}{name}"));
     }
     let (description, origin) = (Some(format!("before the restore of {}", snapshot.name)), SnapshotOrigin::Admin);
     let request =
@@ -203,6 +209,12 @@ async fn bricks_beside(mortard: &Mortard, request: &CloneSnapshot) -> Result<Vec
 async fn clone(mortard: Arc<Mortard>, request: CloneSnapshot) -> Result<CopiedSnapshot, Error> {
     let (node, view, name) = (&mortard.node, mortard.node.view(), request.clone);
     let (origin, snapshot) = find(&view.state, &request.name)?;
+    let (copies, named) = (origin.layout.set_len(), request.bricks.len());
+    if !named.is_multiple_of(copies) {
+        let message =
+            format!("The clone has {copies} bricks in each replica set, and {named} are named. Name whole sets.");
+        return Err(Error::new(ErrorKind::Invalid, message));
+    }
     let source = open(node, origin, snapshot).await?;
     let restoring = Restoring { snapshot: request.name, path: None, is_closed: true };
     let begin = SnapshotChange::BeginRestore { restoring };

@@ -46,7 +46,8 @@ pub struct Restore {
     /// The path in the snapshot, and the one in the volume. Their parts are no `.` or `..`.
     pub from: String,
     pub to: String,
-    /// What differs between the snapshot and the volume, if both are of one volume and the paths are equal.
+    /// What differs between the snapshot and the volume, if both are of one volume and the paths are equal. A path that the
+    /// snapshot lacks is then removed.
     pub diff: Option<VolumeDiff>,
     pub progress: Arc<Mutex<CopyProgress>>,
 }
@@ -117,7 +118,10 @@ impl Restore {
                 aside: Mutex::default(),
                 linked: Mutex::default(),
             };
-            let restored = restorer.run(&self.from, &self.to).await;
+            let restored = match restorer.run(&self.from, &self.to).await {
+                Err(RestoreError::Missing(_)) if self.diff.is_some() => remove(new, &self.to).await,
+                restored => restored,
+            };
             self.volume.leave().await;
             restored?;
             new.sync().await.map_err(at(self.to.as_bytes()))
@@ -131,6 +135,15 @@ impl Restore {
 /// It has not, or cannot be read.
 pub async fn check_path(snapshot: &Graph, path: &str) -> Result<(), RestoreError> {
     find(Tree::of(snapshot), path).await.map(drop)
+}
+
+async fn remove(new: Tree<'_>, path: &str) -> Result<(), RestoreError> {
+    let way = match find(new, path).await {
+        Err(RestoreError::Missing(_)) => return Ok(()),
+        way => way?,
+    };
+    let Some((dir, name)) = way.iter().nth_back(1).zip(names(path).pop()) else { return Ok(()) };
+    new.remove_all((dir.gfid, name)).await.map_err(at(path.as_bytes()))
 }
 
 /// The inodes from the root down to `path`.
@@ -273,7 +286,12 @@ impl Restorer<'_> {
     /// Also for symbolic links and special files.
     async fn bring_file(&self, old: &Iatt, is_kept: bool, place: &Name) -> Result<(), Errno> {
         let (new, is_alive) = (self.copier.new, self.guide.place(old.gfid).is_some());
-        let is_back = is_kept || is_alive && new.link(old.gfid, place).await.is_ok();
+        let linked = if is_alive && !is_kept { Some(new.link(old.gfid, place).await) } else { None };
+        // A brick with room may have made the link.
+        if linked == Some(Err(Errno::ENOSPC)) {
+            return Err(Errno::ENOSPC);
+        }
+        let is_back = is_kept || linked == Some(Ok(()));
         let is_first = AtomicBool::new(false);
         let first = || async {
             is_first.store(true, Ordering::Relaxed);

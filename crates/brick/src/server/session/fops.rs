@@ -90,7 +90,8 @@ impl ClientSession {
         let is_led = request.xdata().is_some_and(|xdata| xdata.contains(keys::LEAD));
         let began = Operations::begin();
         let outcome = self.perform(bound, ctx, root, request).await;
-        let took = self.brick.counters.count(kind, is_led, began, &outcome);
+        // A lead may report another brick's error, and the view of a deleted snapshot answers EIO.
+        let took = self.brick.counters.count(kind, !is_led && bound.view.is_none(), began, &outcome);
         if !is_lock(kind) {
             on_disk_us.fetch_add(u64::try_from(took.as_micros()).unwrap_or(0), Ordering::Relaxed);
         }

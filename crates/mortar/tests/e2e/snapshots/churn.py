@@ -59,7 +59,7 @@ def judge(older: str, newer: str, lines: list[str]) -> None:
     """What is in the newer tree is listed as added or modified, or is as it was under its former path."""
     before, after = facts(older), facts(newer)
     listed = {sign: [line[2:].rstrip("/") for line in lines if line[0] == sign] for sign in "+-MR"}
-    renamed = {new: old for old, new in (line.split(" -> ") for line in listed["R"])}
+    renamed = {new: old.rstrip("/") for old, new in (line.split(" -> ") for line in listed["R"])}
 
     def former(path: str) -> str:
         above, _, name = path.rpartition("/")

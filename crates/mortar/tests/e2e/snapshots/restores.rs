@@ -59,13 +59,28 @@ fn random_changes() -> Result<()> {
         last = format!("a{seed}");
     }
 
+    // A removed folder comes back while its snapshot is being deleted, and goes again with the undo.
+    kolab.ok("mkdir /mnt/v/gone && touch /mnt/v/gone/{1..300}")?;
+    take(&lab, "brief")?;
+    kolab.ok("rm -r /mnt/v/gone")?;
+    let said = gfs1.ok_within(
+        PATIENCE,
+        "n() { gluster snapshot list | wc -l; }; had=$(n); mortar --yes snapshot restore brief path /gone & \
+         while [ $(n) = $had ]; do :; done; mortar --yes snapshot delete brief >/dev/null && wait $!",
+    )?;
+    kolab.ok("test $(ls /mnt/v/gone | wc -l) = 300")?;
+    mortar(said.trim_end().rsplit_once("mortar snapshot ").context("how to undo it")?.1)?;
+    kolab.ok("! test -e /mnt/v/gone")?;
+
     refuses(&lab, &format!("snapshot restore {last}"), "needs to be stopped")?;
     refuses(&lab, &format!("snapshot restore {last} path /none"), "has no /none")?;
     gluster(&lab, "volume stop imap0")?;
     says(gfs1, &format!("gluster --mode=script snapshot restore {last}"), "Snap restored successfully")?;
     gluster(&lab, "volume start imap0")?;
+    snaps::comes_true(kolab, "find /mnt/v -type f -exec cat {} + >/dev/null")?;
     are_equal(&older, &list("/mnt/v")?).context("restore of the stopped volume")?;
 
+    refuses(&lab, &format!("snapshot clone half {last} gfs1:/srv/gfs/half"), "Name whole sets")?;
     gfs1.ok("mkdir /srv/gfs/used-a && touch /srv/gfs/used-a/own")?;
     refuses(&lab, &format!("snapshot clone used {last}"), "is not empty")?;
     says(gfs1, &format!("gluster snapshot clone copy {last}"), "Clone copy created successfully")?;

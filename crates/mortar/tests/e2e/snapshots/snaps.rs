@@ -45,7 +45,10 @@ fn fetch() -> Result<()> {
     comes_true(kolab, "cat /mnt/v/anna/.snaps/auto-imap0_GMT-*/secret")?;
     says(gfs1, "mortar status; true", "2 hourly, 3 daily")?;
     refuses(&lab, "snapshot config imap0 snap-max-hard-limit 5", "would need 6 snapshots")?;
+    kolab.ok("mkdir -p /mnt/s && mount -t glusterfs gfs1:/snaps/s/imap0 /mnt/s")?;
     gluster(&lab, "snapshot delete s")?;
+    kolab.ok("! cat /mnt/s/anna/secret && umount /mnt/s && sleep 5")?;
+    gfs1.ok("! mortar status | grep disk-errors")?;
     comes_true(kolab, "! ls /mnt/v/anna/.snaps | grep -x s")?;
 
     // The server that the mount names dies, and another member leads.
