@@ -48,10 +48,11 @@ impl InodeDiff {
 
     /// The contents are equal outside these ranges.
     pub fn differing(&self) -> Vec<Range<u64>> {
-        let sides = || [&self.before, &self.after].into_iter().flatten();
-        let whole = 0..sides().map(|it| it.size).max().unwrap_or(0);
-        // A brick keeps a removed inode for a while.
-        if self.is_broken || sides().any(|it| it.links.is_empty()) { vec![whole] } else { self.ranges.clone() }
+        let sides = [&self.before, &self.after];
+        let whole = 0..sides.into_iter().flatten().map(|it| it.size).max().unwrap_or(0);
+        // A brick keeps a removed inode for a while, so it need not be broken.
+        let is_named = sides.iter().all(|side| side.as_ref().is_some_and(|it| !it.links.is_empty()));
+        if self.is_broken || !is_named { vec![whole] } else { self.ranges.clone() }
     }
 
     fn is_modified(&self) -> bool {
@@ -249,7 +250,10 @@ mod tests {
     fn a_removed_piece_differs_although_its_brick_still_keeps_it() {
         let after = Some(Outline { size: 10, ..Outline::default() });
         let piece = InodeDiff { after, before: outline(FILE, &[(2, "piece")]), ..InodeDiff::default() };
-        assert_eq!(piece.differing().first(), Some(&(0..10)));
+        for sets in [[piece.clone(), InodeDiff::default()], [InodeDiff::default(), piece]] {
+            let joined = sets.into_iter().fold(InodeDiff::default(), InodeDiff::joined);
+            assert_eq!(joined.differing().first(), Some(&(0..10)));
+        }
     }
 
     #[test]
