@@ -54,4 +54,11 @@ fn a_node_of_version_1_goes_on_with_its_pool_and_its_bricks() {
     assert!(versions.contains("The pool has version 1."), "{versions}");
     gfs1.ok("mortar pool upgrade --yes").unwrap();
     assert!(gfs1.ok("mortar pool versions").unwrap().contains("The pool has version 7."));
+
+    // Its bricks take a snapshot as they are.
+    gfs1.ok("gluster snapshot create old imap0 no-timestamp").unwrap();
+    kolab.ok("rm -r /mnt/v/user/alice").unwrap();
+    gfs1.ok("mortar --yes snapshot restore old path /user/alice").unwrap();
+    kolab.ok("cd /mnt/v/user/alice && grep -q first hard && test $(readlink soft) = 1.").unwrap();
+    assert_eq!(kolab.ok("stat -c '%a %u:%g %h' /mnt/v/user/alice/1.").unwrap(), "640 1000:8 2\n");
 }
