@@ -238,8 +238,10 @@ fn xml_info(snapshot: &ListedSnapshot, with_origin: bool) -> Vec<Element> {
 
 fn xml_status(snapshot: &ListedSnapshot) -> Vec<Element> {
     let of_brick = |brick: &SnapshotBrick| {
-        let pid = leaf("pid", pid(snapshot, brick).as_deref().unwrap_or(NONE));
-        node("brick", vec![leaf("path", path(brick)), leaf("volumeGroup", NONE), pid, leaf("lvSize", NONE)])
+        let pid = pid(snapshot, brick);
+        let runs = leaf("brick_running", if pid.is_some() { "Yes" } else { "No" });
+        let pid = leaf("pid", pid.as_deref().unwrap_or(NONE));
+        node("brick", vec![leaf("path", path(brick)), leaf("volumeGroup", NONE), runs, pid, leaf("lvSize", NONE)])
     };
     let bricks = [leaf("brickCount", snapshot.bricks.len())].into_iter().chain(snapshot.bricks.iter().map(of_brick));
     vec![leaf("volCount", 1), node("volume", bricks.collect())]
