@@ -104,6 +104,11 @@ impl Invalidator {
         Arc::new(Self { device, bridge, load: Arc::default(), threads, lock_files, runtime, expires })
     }
 
+    /// While bricks are away, the root's attributes are answered from memory, and no brick recalls those.
+    fn forget_root(&self) {
+        self.forget([Recalled { gfid: Gfid::ROOT, flags: up::TIMES, name: None }].into(), RecallGuard::default());
+    }
+
     fn forget(&self, what: Arc<[Recalled]>, release: RecallGuard) {
         let Some(bridge) = self.bridge.upgrade() else { return };
         what.iter().for_each(|recalled| bridge.memory().recall(recalled));
@@ -141,12 +146,15 @@ impl UpcallSink for Invalidator {
                 self.forget(what, RecallGuard::default());
             }
             Upcall::Down => tracing::warn!("the volume is not available"),
-            Upcall::Up => tracing::info!("the volume is available"),
+            Upcall::Up => {
+                tracing::info!("the volume is available");
+                self.forget_root();
+            }
+            Upcall::BricksChanged => self.forget_root(),
             // The layers below handle these.
             Upcall::InodelkContention { .. }
             | Upcall::EntrylkContention { .. }
             | Upcall::RecallLease { .. }
-            | Upcall::BricksChanged
             | Upcall::Silent { .. }
             | Upcall::Backlog { .. } => {}
         }

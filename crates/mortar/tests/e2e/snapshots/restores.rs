@@ -76,6 +76,8 @@ fn random_changes() -> Result<()> {
     refuses(&lab, &format!("snapshot restore {last} path /none"), "has no /none")?;
     gluster(&lab, "volume stop imap0")?;
     says(gfs1, &format!("gluster --mode=script snapshot restore {last}"), "Snap restored successfully")?;
+    // This is answered from memory, and must not be believed afterwards.
+    kolab.ok("stat /mnt/v")?;
     gluster(&lab, "volume start imap0")?;
     snaps::comes_true(kolab, "find /mnt/v -type f -exec cat {} + >/dev/null")?;
     are_equal(&older, &list("/mnt/v")?).context("restore of the stopped volume")?;
