@@ -213,7 +213,10 @@ async fn admit(
         }
         describe_tree(brick, &folder, reply).await;
     }
-    let (mut root, path) = find_root(brick, connection.id(), &folder).await?;
+    let (mut root, path) = match snapshot {
+        Some(number) => find_old_root(brick, connection.id(), &folder, number).await?,
+        None => find_root(brick, connection.id(), &folder).await?,
+    };
     if path != folder.path {
         // Rights go by paths, and a client may name any gfid.
         identity.subdir = path;
@@ -223,7 +226,10 @@ async fn admit(
     if !root.is_whole() {
         reply.set(ROOT_GFID, Value::str(root.gfid().to_string()));
     }
-    let mut view = snapshot.map(|number| find_view(brick, number, root, &rights, is_of_pool)).transpose()?;
+    let mut view = match snapshot {
+        Some(number) => Some(find_view(brick, connection.id(), number, &rights, is_of_pool).await?),
+        None => None,
+    };
     if is_snapd {
         // Its own connections are those of the pool, which no brick would hold to a folder.
         let source = brick.snapshots.get().filter(|_| rights.folder.is_none());
@@ -328,16 +334,50 @@ async fn describe_tree(brick: &Brick, folder: &WantedFolder, reply: &mut Dict) {
     }
 }
 
-fn find_view(
+fn view_of(brick: &Brick, number: u64, rights: ViewRights) -> Result<Arc<dyn Fops>, Refusal> {
+    let view = brick.stack.store.view(number, rights);
+    view.ok_or_else(|| Refusal::new(Errno::ENOENT, "The brick does not serve this snapshot"))
+}
+
+/// The directory that a path led to at a snapshot.
+async fn find_then(brick: &Brick, client: ClientId, number: u64, path: &str) -> Result<Option<Root>, Refusal> {
+    let whole = view_of(brick, number, ViewRights { is_of_pool: true, ..ViewRights::default() })?;
+    Ok(Root::find(&whole, client, path).await.ok())
+}
+
+/// A mount of a snapshot names a directory by its path of then. The `.snaps` of a mount names that mount's root.
+async fn find_old_root(
     brick: &Brick,
+    client: ClientId,
+    folder: &WantedFolder,
     number: u64,
-    root: Root,
+) -> Result<(Root, String), Refusal> {
+    match (find_then(brick, client, number, &folder.path).await?, folder.gfid) {
+        (Some(root), wanted) if wanted.is_none_or(|wanted| wanted == root.gfid()) => Ok((root, folder.path.clone())),
+        (_, Some(_)) => find_root(brick, client, folder).await,
+        (_, None) => Err(no_folder(&folder.path)),
+    }
+}
+
+async fn find_view(
+    brick: &Brick,
+    client: ClientId,
+    number: u64,
     rights: &Rights,
     is_of_pool: bool,
 ) -> Result<Arc<dyn Fops>, Refusal> {
-    let (folder, is_squashed) = (rights.folder.as_ref().map(|_| root.gfid()), rights.squash != SquashedUsers::None);
-    let view = brick.stack.store.view(number, ViewRights { is_of_pool, folder, is_squashed });
-    view.ok_or_else(|| Refusal::new(Errno::ENOENT, "The brick does not serve this snapshot"))
+    let mut folder = None;
+    if let Some(path) = &rights.folder {
+        // Another directory of that path may have been another host's, and so may this one under another path.
+        let (now, _) = find_root(brick, client, &WantedFolder { path: path.clone(), gfid: None }).await?;
+        let is_same = find_then(brick, client, number, path).await? == Some(now);
+        folder = Some(if is_same { now.gfid() } else { Gfid::NULL });
+    }
+    view_of(brick, number, ViewRights { is_of_pool, folder, is_squashed: rights.squash != SquashedUsers::None })
+}
+
+fn no_folder(path: &str) -> Refusal {
+    Refusal(Errno::ENOENT, format!("subdirectory for mount \"{path}\" is not found"))
 }
 
 fn check_volume_id(own: Gfid, params: &Dict) -> Result<(), Refusal> {
@@ -371,7 +411,7 @@ async fn find_root(brick: &Brick, client: ClientId, folder: &WantedFolder) -> Re
     }
     found.map_err(|errno| {
         tracing::warn!(path, %errno, "refused a client: the directory it mounts is not there");
-        Refusal(Errno::ENOENT, format!("subdirectory for mount \"{path}\" is not found"))
+        no_folder(path)
     })
 }
 

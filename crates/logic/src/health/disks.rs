@@ -134,6 +134,9 @@ impl Below<'_> {
             &["du", "-xh", "--max-depth=2", &self.disk.mounted_at],
             "what takes the room? Files beside the brick can go",
         )];
+        if !self.volume.snapshots.kept.is_empty() {
+            remedies.push(remedy(&["mortar", "snapshot", "info", "volume", volume], "what would deleting each free?"));
+        }
         if self.volume.subvolumes() > 1 {
             remedies.push(remedy(
                 &["mortar", "volume", "rebalance", volume, "start"],

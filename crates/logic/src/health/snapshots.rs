@@ -72,14 +72,17 @@ fn failing(observed: &Observation<'_>, volume: &Volume) -> Option<Finding> {
 
 fn unfinished(observed: &Observation<'_>, volume: &Volume) -> Option<Finding> {
     let (name, restoring) = (&volume.name, volume.snapshots.restoring.as_ref()?);
-    let is_clone = observed.state.snapshot(&restoring.snapshot).is_ok_and(|(origin, _)| origin.name != *name);
     let path = restoring.path.iter().flat_map(|path| ["path", path]);
     let again: Vec<&str> = ["mortar", "snapshot", "restore", &restoring.snapshot].into_iter().chain(path).collect();
-    let remedy = match is_clone {
-        true => {
+    let remedy = match observed.state.snapshot(&restoring.snapshot) {
+        Ok((origin, _)) if origin.name == *name => remedy(&again, "goes on where it has ended"),
+        Ok(_) => {
             remedy(&["mortar", "volume", "delete", name], "once it is stopped; then empty its bricks, and clone again")
         }
-        false => remedy(&again, "goes on where it has ended"),
+        Err(_) => remedy(
+            &["mortar", "snapshot", "list", name],
+            "shows what is left to restore. To keep the files as they are, take a snapshot and restore that",
+        ),
     };
     let what = format!("Volume {name} has got only a part of snapshot {}", restoring.snapshot);
     observed.reports().all(|(_, report)| !report.restores.contains(name)).then(|| Finding {

@@ -180,6 +180,12 @@ impl PoolConfig {
         self.volumes.values().filter_map(|it| it.snapshots.restoring.as_ref()).any(|it| it.snapshot == snapshot.name)
     }
 
+    /// The snapshot that `auto-delete` takes next, if that is on: the oldest of an admin, but never the newest.
+    pub fn snapshot_to_give_up<'a>(&self, volume: &'a Volume) -> Option<&'a Snapshot> {
+        let (_, older) = volume.snapshots.kept.split_last().filter(|_| self.snapshot_rules.auto_delete)?;
+        older.iter().find(|it| it.origin.is_admin() && !self.is_being_restored(it))
+    }
+
     /// # Errors
     /// There is none of this name.
     pub fn snapshot(&self, name: &str) -> Result<(&Volume, &Snapshot), SnapshotRefusal> {

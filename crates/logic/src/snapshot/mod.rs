@@ -149,9 +149,9 @@ pub fn holders(set: &[CutMember], has_witness: bool) -> Result<Holders, NoHolder
     if reports().count() * 2 + usize::from(has_witness) <= set.len() {
         return Err(NoHolder::TooFew);
     }
+    let is_accused = |member: &CutMember| reports().any(|other| other.accused.contains(&member.id));
     let is_whole = |member: &CutMember, own: &CutReport| {
-        let is_accused = reports().any(|other| other.accused.contains(&member.id));
-        !(member.is_arbiter || member.is_fenced || own.is_being_filled || is_accused)
+        !(member.is_arbiter || member.is_fenced || own.is_being_filled || is_accused(member))
     };
     let whole = set.iter().enumerate().filter_map(|(at, member)| Some((at, member, member.report.as_ref()?)));
     let whole: Vec<(usize, &CutReport)> =
@@ -163,7 +163,10 @@ pub fn holders(set: &[CutMember], has_witness: bool) -> Result<Holders, NoHolder
         own.paused == best.paused && (own.age_ms >= YOUNG_MS || own.age_ms + TOGETHER_MS > best.age_ms)
     };
     let places: Vec<usize> = whole.iter().filter(|(_, own)| is_peer(own)).map(|(at, _)| *at).collect();
-    let is_unsettled = places.len() > 1 && reports().any(|report| report.is_unsettled);
+    // A brick that fails changes keeps their dirty marks, however equal the others are.
+    let unsettles =
+        |member: &CutMember| member.report.as_ref().is_some_and(|it| it.is_unsettled) && !is_accused(member);
+    let is_unsettled = places.len() > 1 && set.iter().any(unsettles);
     Ok(Holders { places: if is_unsettled { vec![first] } else { places }, is_unsettled })
 }
 
@@ -197,6 +200,11 @@ mod tests {
     #[test]
     fn copies_that_may_differ_leave_one_holder() {
         assert_eq!(chosen(3, false, |set| said(&mut set[2]).is_unsettled = true), Ok(vec![0]));
+        let is_full = |set: &mut [CutMember]| {
+            said(&mut set[2]).is_unsettled = true;
+            said(&mut set[0]).accused.insert("2".into());
+        };
+        assert_eq!(chosen(3, false, is_full), Ok(vec![0, 1]));
     }
 
     #[test]

@@ -30,7 +30,8 @@ pub fn is_due(schedule: Schedule, taken: &[u64], now_ms: u64) -> bool {
 pub fn expired(schedule: Schedule, taken: &[u64]) -> Vec<usize> {
     let mut stays = vec![schedule.is_off(); taken.len()];
     for (length, count) in periods(schedule) {
-        let is_first = |at: &usize| *at == 0 || period_of(taken[at - 1], length) != period_of(taken[*at], length);
+        let is_first =
+            |at: &usize| taken[..*at].iter().all(|it| period_of(*it, length) != period_of(taken[*at], length));
         (0..taken.len()).rev().filter(is_first).take(count as usize).for_each(|at| stays[at] = true);
     }
     (0..taken.len()).filter(|at| !stays[*at]).collect()
@@ -63,6 +64,7 @@ mod tests {
     #[test]
     fn a_long_pause_deletes_little_and_no_schedule_nothing() {
         assert_eq!(left_after(SCHEDULE, (0..27).chain([9000])), [0, 24, 25, 26, 9000]);
+        assert!(left_after(SCHEDULE, (0..27).chain([9000, 71])).contains(&0), "the clock has come back");
         assert!(expired(Schedule::default(), &[1, 2]).is_empty() && !is_due(Schedule::default(), &[], 1));
     }
 }

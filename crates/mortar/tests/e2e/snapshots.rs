@@ -1,5 +1,6 @@
 //! Snapshots, through the commands and real mounts.
 
+mod power;
 mod restores;
 mod snaps;
 

@@ -10,7 +10,7 @@ use mortar_api::snapshot::{
 };
 use mortar_api::volume::BrickRef;
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::snapshot::{Snapshot, SnapshotChange, SnapshotLimits};
+use mortar_logic::pool::snapshot::{Restoring, Snapshot, SnapshotChange, SnapshotLimits};
 use mortar_logic::pool::{Command, PoolConfig, Volume};
 
 use super::routing::route;
@@ -58,9 +58,7 @@ pub(crate) async fn create(node: &Arc<Node>, request: CreateSnapshot) -> Result<
 async fn heed_soft_limit(node: &Node, new: &ListedSnapshot) -> Option<String> {
     let view = node.view();
     let (state, volume) = (&view.state, view.state.volumes.get(&new.volume)?);
-    let mut older = volume.snapshots.kept.iter().filter(|it| it.id != new.id && it.origin.is_admin());
-    let oldest = older.find(|it| !state.is_being_restored(it)).filter(|_| state.snapshot_rules.auto_delete);
-    Some(match oldest {
+    Some(match state.snapshot_to_give_up(volume) {
         _ if volume.snapshots.kept.len() <= state.snapshot_limits(volume).soft as usize => return None,
         None => format!(
             "Soft-limit of volume ({}) is reached. Snapshot creation is not possible once hard-limit is reached.",
@@ -136,13 +134,30 @@ fn bricks_of(volume: &Volume, snapshot: &Snapshot, held: &[Result<Holdings, Stri
 /// Under the volume's lock, so that it waits for a restore.
 async fn delete(node: &Arc<Node>, request: &DeleteSnapshots) -> Result<SnapshotList, Error> {
     let (view, mut answer) = (node.view(), SnapshotList::default());
-    for (volume, snapshots) in selected(&view.state, &request.of)? {
+    let selected = selected(&view.state, &request.of)?;
+    selected.iter().try_for_each(|(volume, snapshots)| check_not_cloned(&view.state, volume, snapshots))?;
+    for (volume, snapshots) in selected {
         let (own, of, all) = (Arc::clone(node), volume.clone(), snapshots.iter().copied().cloned().collect::<Vec<_>>());
         let deleting = async move { snapshots::delete(&own, &of, &all.iter().collect::<Vec<_>>()).await };
         under_lock(node, &volume.name, deleting).await?;
         answer.snapshots.extend(snapshots.iter().map(|snapshot| listed(&view.state, volume, snapshot)));
     }
     Ok(answer)
+}
+
+/// A clone has the lock of its own volume only.
+fn check_not_cloned(state: &PoolConfig, origin: &Volume, snapshots: &[&Snapshot]) -> Result<(), Error> {
+    for clone in state.volumes.values().filter(|it| it.id != origin.id) {
+        let Some(Restoring { snapshot, .. }) = &clone.snapshots.restoring else { continue };
+        if snapshots.iter().any(|it| it.name == *snapshot) {
+            let message = format!(
+                "Snapshot {snapshot} is being cloned into volume {}. Wait for that, or stop and delete that volume.",
+                clone.name
+            );
+            return Err(Error::new(ErrorKind::Conflict, message));
+        }
+    }
+    Ok(())
 }
 
 async fn activate(node: &Arc<Node>, request: &ActivateSnapshot) -> Result<SnapshotList, Error> {

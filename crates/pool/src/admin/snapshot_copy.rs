@@ -124,13 +124,17 @@ async fn prepare(
     let view = node.view();
     let volume = Node::find_volume(&view.state, name)?;
     let source = open(node, volume, snapshot).await?;
-    let checked = match check_path(&source, path).await {
+    let checked = match check_path(&source, &restorer(node, volume).await?, path).await {
         // The restore that it undoes has brought the path back.
         Err(RestoreError::Missing(_)) if snapshot.name.starts_with(UNDO_PREFIX) => Ok(()),
         checked => checked,
     };
     checked.map_err(|error| {
-        let kind = if matches!(error, RestoreError::Missing(_)) { ErrorKind::NotFound } else { ErrorKind::Unreachable };
+        let kind = match error {
+            RestoreError::Missing(_) => ErrorKind::NotFound,
+            RestoreError::InTheWay(_) => ErrorKind::Conflict,
+            RestoreError::At { .. } => ErrorKind::Unreachable,
+        };
         Error::new(kind, format!("Nothing is restored from {}: {error}", snapshot.name))
     })?;
     let mut undo = stamped(&format!("{UNDO_PREFIX}{name}"));
@@ -166,6 +170,10 @@ async fn open(node: &Node, volume: &Volume, snapshot: &Snapshot) -> Result<Graph
     Ok(graph)
 }
 
+async fn restorer(node: &Node, volume: &Volume) -> Result<Graph, Error> {
+    connect::serving(node, volume, &volgen::client(volume, Trust::Trusted), RESTORER).await
+}
+
 /// Writes the change, and waits for the bricks that it starts or stops.
 async fn change(node: &Node, volume: &Volume, change: SnapshotChange) -> Result<(), Error> {
     node.write(Command::ChangeSnapshots { volume: volume.name.clone(), change }).await?;
@@ -181,7 +189,7 @@ async fn copy(
     path: String,
     progress: &Arc<Mutex<CopyProgress>>,
 ) -> Result<(), Error> {
-    let graph = connect::serving(node, volume, &volgen::client(volume, Trust::Trusted), RESTORER).await?;
+    let graph = restorer(node, volume).await?;
     let restore =
         Restore { snapshot, volume: graph, from: path.clone(), to: path, diff, progress: Arc::clone(progress) };
     restore.run().await.map_err(|error| Error::new(ErrorKind::Conflict, error.to_string()))?;

@@ -18,6 +18,16 @@ pub(crate) async fn between(
     from: Option<&Snapshot>,
     to: &Snapshot,
 ) -> Result<VolumeDiff, Error> {
+    compare(node, volume, from, to).await.map_err(|error| {
+        let view = node.view();
+        let is_gone = |old: &&Snapshot| !view.state.snapshot(&old.name).is_ok_and(|(_, now)| now.id == old.id);
+        from.into_iter().chain([to]).find(is_gone).map_or(error, |gone| {
+            Error::new(ErrorKind::NotFound, format!("Snapshot {} was deleted while it was compared.", gone.name))
+        })
+    })
+}
+
+async fn compare(node: &Node, volume: &Volume, from: Option<&Snapshot>, to: &Snapshot) -> Result<VolumeDiff, Error> {
     if volume.state != VolumeState::Started {
         return Err(Error::new(ErrorKind::Conflict, format!("Volume {} is not started. Start it first.", volume.name)));
     }

@@ -151,7 +151,7 @@ impl Cut<'_> {
         let answers = self.step(|at| if holds(at) { CutStep::Begin } else { CutStep::Resume }, SYNCED_WITHIN).await;
         for (at, answer) in answers.into_iter().enumerate() {
             let passed_over = match sets[at / set_len].is_unsettled {
-                true => "a change may have been under way, by a client that did not pause or has died",
+                true => "a change may have failed half-way, or be under way in a client that did not pause",
                 false => "it may lack changes",
             };
             let why = answer.and_then(Result::err).or_else(|| (!holds(at)).then(|| passed_over.to_owned()));

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use mortar_api::snapshot::{CreateSnapshot, Holdings, ListedSnapshot, SnapshotList, SnapshotOrigin};
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::snapshot::{Snapshot, SnapshotChange};
-use mortar_logic::pool::{Command, PoolConfig, Volume, check};
+use mortar_logic::pool::snapshot::{Snapshot, SnapshotChange, SnapshotRefusal};
+use mortar_logic::pool::{Command, PoolConfig, Refusal, Volume, check};
 use mortar_sys::clock::now_ms;
 use mortar_types::calendar::CivilTime;
 use tokio::time::Instant;
@@ -33,21 +33,29 @@ pub(crate) async fn create(node: &Node, request: CreateSnapshot) -> Result<Snaps
     let view = node.view();
     let volume = Node::find_volume(&view.state, &request.volume)?;
     let mut snapshot = Snapshot {
-        name: if request.no_timestamp { request.name } else { stamped(&request.name) },
+        name: if request.no_timestamp { request.name.clone() } else { stamped(&request.name) },
         id: Uuid::new_v4(),
         number: volume.snapshots.last + 1,
         created_ms: now_ms(),
-        description: request.description,
+        description: request.description.clone(),
         sets: volume.subvolumes(),
         is_active: match request.origin {
             SnapshotOrigin::Admin => view.state.snapshot_rules.activate_on_create,
             SnapshotOrigin::Schedule | SnapshotOrigin::Claim(_) => true,
             SnapshotOrigin::Session(_) => false,
         },
-        origin: request.origin,
+        origin: request.origin.clone(),
     };
     let adding = |snapshot: &Snapshot| command(volume, SnapshotChange::Add { snapshot: snapshot.clone() });
-    check(&view.state, &adding(&snapshot)).map_err(|refusal| refusal_error(&refusal))?;
+    match (check(&view.state, &adding(&snapshot)), view.state.snapshot_to_give_up(volume)) {
+        (Err(Refusal::Snapshot(SnapshotRefusal::TooMany { .. })), Some(oldest)) => {
+            delete(node, volume, &[oldest]).await?;
+            let mut answer = Box::pin(create(node, request)).await?;
+            answer.warnings.push(format!("Snapshot {} is deleted, because auto-delete is on.", oldest.name));
+            return Ok(answer);
+        }
+        (checked, _) => checked.map_err(|refusal| refusal_error(&refusal))?,
+    };
     node.version_to_raise(&adding(&snapshot)).await?;
     node.write(command(volume, SnapshotChange::Prepare)).await?;
     let taken = cut::take(node, volume).await?;

@@ -56,6 +56,8 @@ pub struct Restore {
 pub enum RestoreError {
     #[error("the snapshot has no {0}")]
     Missing(String),
+    #[error("{0} is a directory in the snapshot, and none in the volume. Move it away first.")]
+    InTheWay(String),
     #[error("{path}: {}", errno.text())]
     At { path: String, errno: Errno },
 }
@@ -129,12 +131,22 @@ impl Restore {
     }
 }
 
-/// Whether the snapshot has this path.
+/// Whether the snapshot has this path, and the volume can get it.
 ///
 /// # Errors
-/// It has not, or cannot be read.
-pub async fn check_path(snapshot: &Graph, path: &str) -> Result<(), RestoreError> {
-    find(Tree::of(snapshot), path).await.map(drop)
+/// Why not, or one of them cannot be read.
+pub async fn check_path(snapshot: &Graph, volume: &Graph, path: &str) -> Result<(), RestoreError> {
+    let (new, way) = (Tree::of(volume), find(Tree::of(snapshot), path).await?);
+    let (mut dir, mut reached) = (new.root().await.map_err(at(b"/"))?.gfid, Vec::new());
+    for (name, _) in names(path).into_iter().zip(&way[1..]).filter(|(_, old)| old.is_dir()) {
+        reached = below(&reached, &name);
+        match new.find(&(dir, name)).await.map_err(at(&reached))? {
+            Some(there) if there.is_dir() => dir = there.gfid,
+            Some(_) => return Err(RestoreError::InTheWay(escaped(&reached))),
+            None => break,
+        }
+    }
+    Ok(())
 }
 
 async fn remove(new: Tree<'_>, path: &str) -> Result<(), RestoreError> {

@@ -88,10 +88,10 @@ impl Shelf {
         sink.inspect(|sink| sink.upcall(Upcall::Recall { id: 0, what, release: RecallGuard::default() }));
     }
 
-    /// ESTALE: the snapshot is no longer shown.
+    /// EIO: the snapshot is no longer shown. After ESTALE a program would take its files for removed.
     pub(super) async fn graph(self: &Arc<Self>, number: u64) -> Result<Arc<Graph>, Errno> {
         let catalog = self.catalog().await?;
-        let (_, name) = catalog.snapshots.iter().find(|(known, _)| *known == number).ok_or(Errno::ESTALE)?;
+        let (_, name) = catalog.snapshots.iter().find(|(known, _)| *known == number).ok_or(Errno::EIO)?;
         let connecting = {
             let mut graphs = self.graphs.lock();
             let (connecting, used) = graphs.entry(number).or_insert_with(|| (Arc::default(), Instant::now()));

@@ -72,6 +72,11 @@ fn random_changes() -> Result<()> {
     mortar(said.trim_end().rsplit_once("mortar snapshot ").context("how to undo it")?.1)?;
     kolab.ok("! test -e /mnt/v/gone")?;
 
+    kolab.ok("mkdir -p /mnt/v/was/dir")?;
+    take(&lab, "way")?;
+    kolab.ok("rm -r /mnt/v/was && touch /mnt/v/was")?;
+    refuses(&lab, "snapshot restore way path /was/dir", "Nothing is restored from way: /was is a directory")?;
+
     refuses(&lab, &format!("snapshot restore {last}"), "needs to be stopped")?;
     refuses(&lab, &format!("snapshot restore {last} path /none"), "has no /none")?;
     gluster(&lab, "volume stop imap0")?;
@@ -97,7 +102,9 @@ fn random_changes() -> Result<()> {
 
     gluster(&lab, "snapshot config snap-max-soft-limit 1 auto-delete enable")?;
     says(gfs1, "gluster snapshot create z imap0", "Snapshot a0 is deleted")?;
-    says(gfs1, "gluster snapshot config imap0", "Effective snap-max-soft-limit : 2 (1%)")
+    says(gfs1, "gluster snapshot config imap0", "Effective snap-max-soft-limit : 2 (1%)")?;
+    gluster(&lab, "snapshot config imap0 snap-max-hard-limit $(gluster snapshot list imap0 | wc -l)")?;
+    says(gfs1, "gluster snapshot create full imap0", "Snapshot b0 is deleted")
 }
 
 #[test]

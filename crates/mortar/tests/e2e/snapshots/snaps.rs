@@ -41,6 +41,20 @@ fn fetch() -> Result<()> {
         "mkdir -p /mnt/box && mount -t glusterfs gfs2:/imap0/anna/box /mnt/box && cmp /mnt/box/{.snaps/s/,}sub/2.",
     )?;
 
+    // A mount of a snapshot takes a path as it was then. What was moved into a host's folder brings no past along.
+    kolab.ok("cd /mnt/v && mkdir -p {cur,next,www,private/dir} && for dir in cur next private/dir; do echo $dir >$dir/f; done")?;
+    take(&lab, "p")?;
+    kolab.ok("cd /mnt/v && mv cur old && mv next cur && rm private/dir/f && mv private/dir www")?;
+    let mount = |path: &str| format!("mkdir -p /mnt/p && mount -t glusterfs gfs1:{path} /mnt/p");
+    says(kolab, &format!("{} && cat /mnt/p/f && umount /mnt/p", mount("/snaps/p/imap0/cur")), "cur")?;
+    kolab.ok(&format!("! ({})", mount("/snaps/p/imap0/old")))?;
+    gfs1.ok("mortar client allow kolab imap0:/www")?;
+    kolab
+        .ok(&format!("{} && ! cat /mnt/p/.snaps/p/f && ls /mnt/p/.snaps && umount /mnt/p", mount("/imap0/www/dir")))?;
+    gfs1.ok("mortar client allow kolab imap0")?;
+    gluster(&lab, "snapshot delete p")?;
+    comes_true(kolab, "ls /mnt/v/anna")?;
+
     gfs1.ok("mortar snapshot schedule imap0 hourly 2 daily 3")?;
     comes_true(kolab, "cat /mnt/v/anna/.snaps/auto-imap0_GMT-*/secret")?;
     says(gfs1, "mortar status; true", "2 hourly, 3 daily")?;
