@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
+pub mod bitrot;
 pub mod brick;
 pub mod error;
 pub mod heal;

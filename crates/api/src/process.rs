@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::access::{AskServedHosts, ServedHost};
+use crate::bitrot::ScrubReport;
 use crate::heal::{self, NodeProgress, SubvolumeCrawls};
 use crate::metrics::{FileCount, SlowOperation};
 use crate::quota::{QuotaAnswer, QuotaQuestion};
@@ -49,6 +50,8 @@ pub enum Request {
     Quota { question: QuotaQuestion },
     /// The steps that take a snapshot, and which ones are held. Bricks.
     Snapshot { question: SnapshotQuestion },
+    /// How far the scrub is, and what is damaged. With `starts`, a scrub begins unless one runs. Bricks.
+    Scrub { starts: bool },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -78,6 +81,7 @@ pub enum Reply {
     Snapshot {
         answer: SnapshotAnswer,
     },
+    Scrub(Box<ScrubReport>),
     /// The request failed; `message` says why.
     Error {
         message: String,

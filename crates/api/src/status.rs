@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::access::PublicKey;
+use crate::bitrot::DamageSummary;
 use crate::metrics::Counted;
 use crate::operation;
 use crate::pool::Outdated;
@@ -293,6 +294,9 @@ pub struct BrickReport {
     /// `None`: no brick has told it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub past: Option<PastReport>,
+    /// `None`: no brick with checksums has told it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<DamageSummary>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -369,6 +373,9 @@ pub struct Observed {
     /// `None`: no brick has told it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub past: Option<PastReport>,
+    /// `None`: no brick with checksums has told it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<DamageSummary>,
     /// For a heal daemon: its report on each volume.
     #[serde(default)]
     pub heals: Vec<HealReport>,

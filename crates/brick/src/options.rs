@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use mortar_api::bitrot::{ScrubFrequency, ScrubSettings, ScrubThrottle};
 use mortar_logic::guard::{BadGuardOption, Guard, KEY_FILE};
 use mortar_logic::locks;
 use mortar_logic::protection::Protection;
@@ -19,7 +20,7 @@ use mortar_wire::volfile::{Volfile, VolfileVolume};
 
 use crate::auth::{AddressList, Rules};
 use crate::squash::{Squash, SquashWho};
-use crate::store::{ModeRule, Reserve, StoreOptions};
+use crate::store::{ModeRule, Reserve, StoreOptions, SumsOptions};
 use crate::upcall;
 
 /// The options of a brick process.
@@ -132,6 +133,7 @@ fn store_options(volfile: &Volfile, node_uuid: Option<Gfid>) -> Result<StoreOpti
         options.lists_changes = index.switch("changed-directories", false)?;
     }
     options.quota = quota_terms(volfile)?;
+    options.sums = sums_options(volfile)?;
     options.snapshots = layer.parsed(SnapshotTerms::OPTION, "a list of snapshots")?.unwrap_or_default();
     Ok(options)
 }
@@ -146,6 +148,23 @@ fn quota_terms(volfile: &Volfile) -> Result<Option<QuotaTerms>, OptionsError> {
         deems_statfs: layer.switch("deem-statfs", false)?,
         limits: layer.0.option(QuotaTerms::LIMITS).map(parse).transpose()?.unwrap_or_default(),
     }))
+}
+
+/// Only Mortar's daemon gives a brick the settings of a scrub. GlusterFS's would leave sums outdated.
+fn sums_options(volfile: &Volfile) -> Result<Option<SumsOptions>, OptionsError> {
+    let stub =
+        Layer::find(volfile, "features/bitrot-stub").filter(|_| Layer::find(volfile, "features/arbiter").is_none());
+    let Some((throttle, layer)) = stub.and_then(|it| Some((it.0.option("scrub-throttle")?, it))) else {
+        return Ok(None);
+    };
+    let scrub = ScrubSettings {
+        throttle: ScrubThrottle::of(throttle).unwrap_or_default(),
+        frequency: layer.0.option("scrub-frequency").and_then(ScrubFrequency::of).unwrap_or_default(),
+        is_paused: layer.switch("scrub-paused", false)?,
+    };
+    let mut options = SumsOptions { other_copies: Vec::new(), scrub };
+    layer.list("other-copies", &mut options.other_copies);
+    Ok(Some(options))
 }
 
 fn locks_options(volfile: &Volfile) -> Result<locks::Config, OptionsError> {

@@ -14,6 +14,7 @@ mod ledger;
 mod offline;
 mod plan;
 mod report;
+mod rot;
 mod round;
 mod settings;
 mod setup;

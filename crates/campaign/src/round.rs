@@ -15,6 +15,7 @@ use crate::judge::{self, Breach, Fault};
 use crate::ledger::Answer;
 use crate::offline;
 use crate::plan::{Blow, Plan, Timing};
+use crate::rot::RottenFiles;
 use crate::setup::{CLIENTS, FRESH_CLIENT, GLUSTERFS_CLIENT};
 use crate::snapshots::{self, Album};
 use crate::work::fill;
@@ -33,6 +34,13 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
+    /// Takes the failure of a judge for wrong data.
+    fn judge(&mut self, subject: &str, verdict: Result<()>) {
+        let fault =
+            |error| Fault { breach: Breach::WrongData, subject: subject.to_owned(), seen: format!("{error:#}") };
+        self.faults.extend(verdict.err().map(fault));
+    }
+
     /// Takes the failure of a step for a fault.
     fn check(&mut self, step: &str, result: Result<()>) {
         match result {
@@ -56,7 +64,10 @@ pub(crate) fn play<'a>(cluster: &'a Cluster, plan: &Plan, resting: &mut Option<C
         return Ok(outcome);
     }
     clock::sleep(CALM);
-    let mut album = None;
+    let (mut album, mut rotten) = (None, None);
+    if settings.rot {
+        outcome.check("rot", RottenFiles::begin(cluster, plan, &crew.folder_in_volume()).map(|it| rotten = Some(it)));
+    }
     if settings.snapshots && snapshots::suit(plan) {
         outcome.check("snapshot", Album::begin(cluster, crew.folder_in_volume()).map(|begun| album = Some(begun)));
     }
@@ -78,6 +89,9 @@ pub(crate) fn play<'a>(cluster: &'a Cluster, plan: &Plan, resting: &mut Option<C
     outcome.check("work", crew.stop());
     outcome.check("heal", cluster.await_whole(settings.patience()));
     outcome.check("client", cluster.check_glusterfs_client());
+    if let Some(rotten) = rotten.filter(|_| outcome.faults.is_empty()) {
+        outcome.judge("checksums", rotten.judge());
+    }
     if outcome.faults.is_empty() && plan.blows.iter().any(|blow| blow.event.harm == Harm::Mount) {
         // The audit's lookups would heal what the bricks have failed to mark for a dead mount.
         compare_bricks(cluster, plan, &mut outcome);
@@ -99,16 +113,10 @@ pub(crate) fn play<'a>(cluster: &'a Cluster, plan: &Plan, resting: &mut Option<C
     }
     if plan.setup.quota && outcome.faults.is_empty() {
         let counted = insist(settings.patience() / 4, || cluster.check_count(CLIENTS[0], &crew.folder_in_volume()));
-        let fault =
-            |error| Fault { breach: Breach::WrongData, subject: "quota".to_owned(), seen: format!("{error:#}") };
-        outcome.faults.extend(counted.err().map(fault));
+        outcome.judge("quota", counted);
     }
-    if let Some(Err(error)) = album.map(|album| album.judge(!crew.blackouts.is_empty())) {
-        outcome.faults.push(Fault {
-            breach: Breach::WrongData,
-            subject: "snapshots".to_owned(),
-            seen: format!("{error:#}"),
-        });
+    if let Some(album) = album {
+        outcome.judge("snapshots", album.judge(!crew.blackouts.is_empty()));
     }
     if let Some(earlier) = resting.take() {
         retire(cluster, &earlier, &mut outcome)?;

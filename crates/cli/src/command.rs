@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use clap::{CommandFactory, Parser};
 
+use mortar_api::bitrot::{ChangeBitrot, Scrub};
 use mortar_api::heal::{HealAction, Rule};
 use mortar_api::pool::ReplaceNode;
 use mortar_api::quota::{ChangeQuota, GetSizes, ListLimits};
@@ -116,6 +117,8 @@ pub enum Command {
     ChangeQuota(ChangeQuota),
     ListLimits(ListLimits),
     Du(GetSizes),
+    ChangeBitrot(ChangeBitrot),
+    Scrub(Scrub),
     Snapshot(SnapshotCommand),
     PoolStatus,
     /// `mortar top`, which refreshes its screen.
@@ -351,7 +354,7 @@ mod tests {
 
     #[test]
     fn commands_that_are_not_served_say_so_and_what_to_do() {
-        for line in ["volume bitrot v enable", "volume geo-replication", "volume barrier v enable"] {
+        for line in ["volume geo-replication", "volume barrier v enable"] {
             let Err(Misuse::Usage { why, .. }) = check(line) else { panic!("{line}") };
             assert!(why.contains("does not serve it. Instead: "), "{why}");
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use mortar_api::access::{AuditTrail, ClientList, DueKeys, Invited, ServedHost};
+use mortar_api::bitrot::ScrubStatus;
 use mortar_api::brick::Removal;
 use mortar_api::heal::{
     BrickCrawls, BrickPending, GetHealInfo, GetHealProgress, Heal, NodeProgress, Settle, Settled, Statistics, Verified,
@@ -54,6 +55,7 @@ pub enum Answer {
     Top(Vec<BrickTop>),
     Limits(LimitList),
     Sizes(Sizes),
+    Scrub(ScrubStatus),
     Snapshots(SnapshotList),
     SnapshotSettings(SnapshotSettings),
     Copied(Box<CopiedSnapshot>),
@@ -75,6 +77,7 @@ impl Answer {
             Self::Removal(removal) => &removal.warnings,
             Self::Started(started) => &started.warnings,
             Self::Limits(list) => &list.warnings,
+            Self::Scrub(status) => &status.warnings,
             Self::Sizes(sizes) => &sizes.warnings,
             Self::Snapshots(list) => &list.warnings,
             Self::Copied(copied) => &copied.warnings,
@@ -150,6 +153,8 @@ pub async fn execute(client: &Client, command: &Command) -> Result<Answer, CallE
         }
         Command::ChangeQuota(change) => Answer::Changed(client.call(&change).await?),
         Command::ListLimits(list) => Answer::Limits(client.call(&list).await?),
+        Command::ChangeBitrot(change) => Answer::Changed(client.call(&change).await?),
+        Command::Scrub(scrub) => Answer::Scrub(client.call(&scrub).await?),
         Command::Du(sizes) => Answer::Sizes(client.call(&sizes).await?),
         Command::Snapshot(command) => crate::snapshot::execute(client, command).await?,
         // For `mortar top` this is only the first request; `crate::top` does the rest.

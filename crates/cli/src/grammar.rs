@@ -333,8 +333,14 @@ volume quota <VOLNAME> {alert-time|soft-timeout|hard-timeout} {<time>}",
         override_usage = "volume clear-locks <VOLNAME> <path> kind {blocked|granted|all} {inode [range]|entry [basename]|posix [range]}"
     )]
     ClearLocks { name: String, path: String, words: Vec<String> },
-    #[command(hide = true)]
-    Bitrot(Unserved),
+    /// Keep checksums of all contents, and repair what does not fit them
+    #[command(override_usage = "volume bitrot <VOLNAME> {enable|disable}
+volume bitrot <VOLNAME> signing-time <time-in-secs>
+volume bitrot <VOLNAME> signer-threads <count>
+volume bitrot <volname> scrub-throttle {lazy|normal|aggressive}
+volume bitrot <volname> scrub-frequency {hourly|daily|weekly|biweekly|monthly}
+volume bitrot <volname> scrub {pause|resume|status|ondemand}")]
+    Bitrot { name: String, words: Vec<String> },
     #[command(hide = true)]
     GeoReplication(Unserved),
 }

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
+mod bitrot;
 pub mod client;
 pub mod command;
 pub mod create;

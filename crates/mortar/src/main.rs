@@ -10,11 +10,11 @@ mod glusterd_args;
 mod glusterd_folder;
 mod invitation;
 mod mounts;
+mod other_bricks;
 mod prepare;
 mod quickstart;
 mod roles;
 mod runtime;
-mod snapshots;
 mod switch;
 mod systemd;
 

@@ -18,7 +18,7 @@ use mortar_mount::options::Options;
 use mortar_mount::unmount::Unmount;
 use mortar_mount::{glusterfs_args, helper};
 
-use crate::{csi, daemon, doctor, folders, glusterd_args, mounts, prepare, quickstart, runtime, snapshots, switch};
+use crate::{csi, daemon, doctor, folders, glusterd_args, mounts, other_bricks, prepare, quickstart, runtime, switch};
 
 fn finish(output: &Output) -> ExitCode {
     print(output);
@@ -157,7 +157,7 @@ fn brick(words: &Brick) -> ExitCode {
         node_uuid: Some(words.node_uuid),
         set: lead(words),
         folders: folders::source(words),
-        snapshots: snapshots::source(words),
+        other_bricks: other_bricks::source(words),
         ..mortar_brick::run::Options::new(&words.volfile)
     };
     match mortar_brick::run::run(&options) {

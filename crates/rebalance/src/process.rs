@@ -177,6 +177,7 @@ impl Handler for Answers {
             | Request::Files { .. }
             | Request::Quota { .. }
             | Request::Snapshot { .. }
+            | Request::Scrub { .. }
             | Request::ServedHosts
             | Request::Trace { .. } => Reply::Error { message: "this is a rebalance, not a heal daemon".to_owned() },
         }

@@ -126,6 +126,11 @@ pub const IPC_LAST_CHANGES: i32 = 0x6d6f_0011;
 /// A process of the pool asks the view of a snapshot what has changed since. Question and answer are in [`PAST`].
 pub const IPC_PAST: i32 = 0x6d6f_0012;
 pub const PAST: &str = "mortar.past";
+/// On READ by another brick of the set: it wants the bytes as they are, to repair its own. In the reply: 1 if they fit
+/// their checksums.
+pub const UNCHECKED: &str = "mortar.unchecked";
+/// In a failure with EIO: the contents do not fit their checksums, and could not be repaired.
+pub const DAMAGED: &str = "mortar.damaged";
 /// IPC's `op` by which a client passes [`crate::Upcall::Silent`] on to all bricks, and the key of the process's id.
 pub const IPC_SILENT: i32 = 0x6d6f_0007;
 pub const SILENT: &str = "mortar.silent";

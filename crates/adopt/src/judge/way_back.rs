@@ -30,6 +30,11 @@ pub fn findings(files: &Files, state: &PoolConfig, node: Uuid) -> Vec<Finding> {
                 format!("Copy what you need from them, then run: mortar snapshot delete volume {}", volume.name);
             obstacles.push(Finding::new(Verdict::Stop, Topic::Snapshot, of_volume(volume), text).advise(advice));
         }
+        if volume.scrub_settings().is_some() {
+            let text = "GlusterFS would change its files and leave their checksums.";
+            let advice = format!("Run: mortar volume bitrot {} disable", volume.name);
+            obstacles.push(Finding::new(Verdict::Stop, Topic::Option, of_volume(volume), text).advise(advice));
+        }
         obstacles.retain(|finding| !(is_glusterfs_job && finding.topic == Topic::Task));
         if state.access.is_secured(volume) {
             let text = "It is secured by keys, and GlusterFS would let every host in that auth.allow does not refuse.";

@@ -110,6 +110,10 @@ impl Handler for Control {
             Request::Files { limit } => self.files(limit).await,
             Request::Quota { question } => self.quota(question).await,
             Request::Snapshot { question } => self.snapshot(question).await,
+            Request::Scrub { starts } => match self.store.scrub_report(starts) {
+                Some(report) => Reply::Scrub(Box::new(report)),
+                None => Reply::Error { message: "it keeps no checksums; see its log".to_owned() },
+            },
             _ => Reply::Error { message: "this is a brick, not the heal daemon".to_owned() },
         }
     }

@@ -66,7 +66,7 @@ pub struct Options {
     /// Makes the replica set that the brick belongs to, for [`Brick::lead`]. Called in the brick's runtime.
     pub set: Option<MakeSet>,
     pub folders: Option<Arc<dyn crate::server::FolderSource>>,
-    pub snapshots: Option<Arc<dyn crate::server::SnapshotSource>>,
+    pub other_bricks: Option<Arc<dyn crate::server::OtherBricks>>,
 }
 
 /// See [`Options::set`].
@@ -92,7 +92,7 @@ impl Options {
             node_uuid: None,
             set: None,
             folders: None,
-            snapshots: None,
+            other_bricks: None,
         }
     }
 }
@@ -202,9 +202,10 @@ async fn serve(options: &Options, mut brick_options: BrickOptions, control: &Han
     if let Some(source) = &options.folders {
         running.brick.fetch_folders_from(Arc::clone(source));
     }
-    if let Some(source) = &options.snapshots {
-        running.brick.reach_snapshots_by(Arc::clone(source));
+    if let Some(source) = &options.other_bricks {
+        running.brick.reach_other_bricks_by(Arc::clone(source));
     }
+    tokio::spawn(Arc::clone(&running.store).scrub());
     let address = SocketAddr::new(options.listen, options.port);
     let listener = Listener::bind_tcp(address).map_err(|source| RunError::Listen { address, source })?;
     let port = listener.local_address().map_or(options.port, |address| address.port());

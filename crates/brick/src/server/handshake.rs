@@ -232,7 +232,7 @@ async fn admit(
     };
     if is_snapd {
         // Its own connections are those of the pool, which no brick would hold to a folder.
-        let source = brick.snapshots.get().filter(|_| rights.folder.is_none());
+        let source = brick.other_bricks.get().filter(|_| rights.folder.is_none());
         let source = source.ok_or_else(|| Refusal::new(Errno::ENOENT, "This host gets no .snaps"))?;
         let gfid = Some(std::mem::replace(&mut root, Root::WHOLE).gfid()).filter(|gfid| !gfid.is_root());
         view = Some(source.snapd(WantedFolder { path: identity.subdir.clone(), gfid }));

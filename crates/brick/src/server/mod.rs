@@ -45,6 +45,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use mortar_api::access::ServedHost;
+use mortar_api::bitrot::DamageSummary;
 use mortar_api::metrics::FileCount;
 use mortar_api::status::Observed;
 use mortar_api::volume::BrickClient;
@@ -71,7 +72,7 @@ use limits::Limits;
 use refusals::Refusals;
 pub use sequence::perform_all;
 use session::ClientSession;
-pub use snapshots::SnapshotSource;
+pub use snapshots::OtherBricks;
 pub use subdir::{FolderSource, Root, WantedFolder};
 
 /// The layers below the server. `top` is what fops are given to; the others also need to know of clients.
@@ -116,7 +117,7 @@ pub struct Brick {
     /// See [`mortar_types::keys::LEAD`].
     lead_role: OnceLock<LeadRole>,
     folders: OnceLock<Arc<dyn FolderSource>>,
-    snapshots: OnceLock<Arc<dyn SnapshotSource>>,
+    other_bricks: OnceLock<Arc<dyn OtherBricks>>,
     healing: snapshots::RunningHeal,
     stack: Stack,
     options: RwLock<Arc<ServerOptions>>,
@@ -150,7 +151,7 @@ impl Brick {
             place: OnceLock::new(),
             lead_role: OnceLock::new(),
             folders: OnceLock::new(),
-            snapshots: OnceLock::new(),
+            other_bricks: OnceLock::new(),
             healing: Default::default(),
             stack,
             options: RwLock::new(Arc::new(options)),
@@ -185,8 +186,9 @@ impl Brick {
     }
 
     /// To be called before the first client connects.
-    pub fn reach_snapshots_by(&self, source: Arc<dyn SnapshotSource>) {
-        self.snapshots.get_or_init(|| source);
+    pub fn reach_other_bricks_by(&self, source: Arc<dyn OtherBricks>) {
+        self.stack.store.reach_other_bricks_by(Arc::clone(&source) as _);
+        self.other_bricks.get_or_init(|| source);
     }
 
     /// Takes changed options. Clients that the new rules refuse, or give other rights, are disconnected. With
@@ -232,6 +234,11 @@ impl Brick {
             (names::BRICK_PROMISES, self.stack.upcall.remembered() as u64),
         ];
         counted.values.extend(values.map(|(metric, value)| metric.value(value)));
+        let damage = self.stack.store.damage();
+        let of_damage = |it: DamageSummary| {
+            [names::BRICK_REPAIRED.value(it.repaired_blocks), names::BRICK_DAMAGED.value(it.damaged_files)]
+        };
+        counted.values.extend(damage.into_iter().flat_map(of_damage));
         let clients = sessions.iter().filter_map(|session| session.client()).collect();
         let held_up = sessions.iter().map(|session| session.held_up()).max().unwrap_or_default();
         Observed {
@@ -242,6 +249,7 @@ impl Brick {
             held_up_ms: u64::try_from(held_up.as_millis()).unwrap_or(u64::MAX),
             filling: self.stack.store.filling_folders(),
             past: Some(self.stack.store.past_report()),
+            damage,
             ..Observed::default()
         }
     }

@@ -11,18 +11,14 @@ use tokio::task::JoinHandle;
 
 use super::{Brick, ClientSession, CutBrick, CutClient, Cuts, WantedFolder};
 use crate::locks::Locks;
-use crate::store::AtRest;
+use crate::store::{AtRest, BrickDialer};
 use crate::upcall::PromiseLayer;
 
 /// How long the daemon's question waits for the end of a heal.
 const AWAITED_FOR: Duration = Duration::from_secs(2);
 
-/// The brick's way to the snapshots on other bricks.
-#[async_trait::async_trait]
-pub trait SnapshotSource: Send + Sync + std::fmt::Debug {
-    /// Connects to another brick's view of a snapshot.
-    async fn view(&self, brick_id: &str, number: u64) -> Result<Arc<dyn Fops>, Errno>;
-
+/// The brick's way to other bricks, and to the volume's snapshots.
+pub trait OtherBricks: BrickDialer {
     /// What lies below `.snaps`, for one client of GlusterFS that has mounted this folder.
     fn snapd(&self, folder: WantedFolder) -> Arc<dyn Fops>;
 }
@@ -53,11 +49,11 @@ impl Brick {
 
     /// Begins the heal unless one runs, and waits a little for the one that does.
     async fn heal_snapshot(&self, wanted: PastHeal) -> Result<SnapshotAnswer, Errno> {
-        let source = Arc::clone(self.snapshots.get().ok_or(Errno::EOPNOTSUPP)?);
+        let source = Arc::clone(self.other_bricks.get().ok_or(Errno::EOPNOTSUPP)?);
         let (store, mut running) = (Arc::clone(&self.stack.store), self.healing.lock().await);
         let PastHeal { number, until, source: from } = wanted.clone();
         let healing = async move {
-            store.heal_snapshot(number, until, source.view(&from, number).await?).await?;
+            store.heal_snapshot(number, until, source.connect(&from, Some(number)).await?).await?;
             tracing::info!(number, from, "a snapshot is healed");
             Ok(())
         };

@@ -33,6 +33,7 @@ use crate::store::fops::xattrop::Changelogs;
 use crate::store::fops::xattrs::Xattrs;
 use crate::store::fops::xdata_answers::XdataAnswers;
 use crate::store::quota::Quota;
+use crate::store::repair::Repairs;
 use crate::store::upkeep::fsync::Syncing;
 use crate::store::upkeep::landfill::Landfill;
 use crate::store::upkeep::shared_sync::SharedSync;
@@ -51,6 +52,7 @@ pub(crate) struct StoreParts {
     /// Whether anything may have changed since [`super::Store::commit_in_time`] last began a sync.
     pub(crate) is_uncommitted: AtomicBool,
     pub(super) quota: Quota,
+    pub(super) repairs: Repairs,
     room: Room,
     pub(super) aside: Aside,
     shared_sync: SharedSync,
@@ -79,6 +81,7 @@ impl StoreParts {
         let (shared_sync, done) = (SharedSync::default(), Done::default());
         let is_uncommitted = AtomicBool::new(true);
         let quota = Quota::new(Arc::clone(&tree));
+        let repairs = Repairs::new(&tree.settings.get().root);
         Self {
             tree,
             index,
@@ -87,6 +90,7 @@ impl StoreParts {
             landfill,
             is_uncommitted,
             quota,
+            repairs,
             room,
             aside,
             shared_sync,
@@ -99,6 +103,7 @@ impl StoreParts {
         self.quota.follow(options.quota.clone());
         self.tree.settings.replace(options);
         self.follow_snapshots();
+        self.follow_sums();
         self.room.forget();
         self.own_root();
     }

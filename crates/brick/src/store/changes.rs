@@ -1,7 +1,7 @@
 //! The one place where a file's contents change, and where a change of names begins.
 //!
 //! Each change passes the same steps: the reserve of free space, the intent log, the list of changes, the count
-//! for quota, and the records of [the past](crate::tree::past). The crate's `clippy.toml` keeps the system calls that change contents here.
+//! for quota, the records of [the past](crate::tree::past), and the [sums](crate::tree::sums). The crate's `clippy.toml` keeps the system calls that change contents here.
 
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -25,6 +25,7 @@ use crate::tree::fds::OpenFile;
 use crate::tree::inode::{Changing, Inode};
 use crate::tree::past::is_saved_xattr;
 use crate::tree::resolve::{Parent, is_dir};
+use crate::tree::sums::{NewContents, SummedChange, SummedFile};
 
 /// Zeroes written at a time where the file system cannot zero a range itself.
 static ZEROES: [u8; 128 * 1024] = [0; 128 * 1024];
@@ -177,7 +178,7 @@ impl<'a> Changes<'a> {
             self.room.check(caller.ctx, caller.xdata)?;
         }
         let begun = self.syncing.before_write(open, serial, write)?;
-        let edited = self.contents(caller.ctx, open, pre, offset..end, || {
+        let edited = self.contents(caller.ctx, open, pre, (offset..end, Some(NewContents::Bytes(data))), || {
             let mut written = write_at(open.fd(), offset, data)?;
             while written < data.len() {
                 match write_at(open.fd(), offset + written as u64, &data[written..]) {
@@ -208,7 +209,7 @@ impl<'a> Changes<'a> {
         let (_changing, serial) = (open.inode.changing(), open.inode.serialise());
         let pre = self.tree.attributes().iatt(&open.inode, Loc::Fd(open.fd()))?;
         self.syncing.before_rewrite(open, &serial)?;
-        self.contents(caller.ctx, open, pre, edit.range(), || edit.apply(open.fd()))
+        self.contents(caller.ctx, open, pre, (edit.range(), edit.new_contents()), || edit.apply(open.fd()))
     }
 
     /// Empties a file that was opened with O_TRUNC, which also works for a reader.
@@ -225,7 +226,26 @@ impl<'a> Changes<'a> {
         if Loc::Fd(file).stat()?.st_nlink > 0 {
             self.tree.saver().contents(&self.tree.inodes.get(gfid), file, &range)?;
         }
-        write_at(file, offset, data)
+        self.summed(SummedFile { gfid, fd: file }, (range, Some(NewContents::Bytes(data))), || {
+            write_at(file, offset, data)
+        })
+    }
+
+    fn summed(
+        &self,
+        file: SummedFile<'_>,
+        (range, new): (Range<u64>, Option<NewContents<'_>>),
+        change: impl FnOnce() -> Result<usize>,
+    ) -> Result<usize> {
+        let read = &|part: &Range<u64>| {
+            let read = |fd: BorrowedFd<'_>| file::read_at(fd, part.start, (part.end - part.start) as usize);
+            match read(file.fd) {
+                Err(Errno::EBADF) => read(self.tree.files().file(file.gfid, Fd::ANONYMOUS)?.fd()),
+                bytes => bytes,
+            }
+        };
+        let (range, new) = new.map_or((u64::MAX..u64::MAX, NewContents::Zeros), |new| (range, new));
+        self.tree.sums.change(&SummedChange { file, range, new, read }, change)
     }
 
     fn contents(
@@ -233,13 +253,13 @@ impl<'a> Changes<'a> {
         ctx: &Context,
         open: &OpenFile,
         pre: Iatt,
-        range: Range<u64>,
+        (range, new): (Range<u64>, Option<NewContents<'_>>),
         change: impl FnOnce() -> Result<usize>,
     ) -> Result<Edited> {
         let loc = Loc::Fd(open.fd());
         let _counted = (range.end > pre.size).then(|| self.quota.size(ctx, &open.inode, Altered::Contents(open.fd())));
         self.tree.saver().contents(&open.inode, open.fd(), &range)?;
-        let bytes = change()?;
+        let bytes = self.summed(open.summed(), (range, new), change)?;
         self.tree.attributes().touch_contents(ctx, &open.inode, loc);
         Ok(Edited { bytes, pre, post: self.tree.attributes().iatt(&open.inode, loc)? })
     }
@@ -259,6 +279,15 @@ impl Edit<'_> {
         match self {
             Self::Allocate { .. } | Self::Zero { .. } | Self::Copy { .. } => true,
             Self::Resize { .. } | Self::Discard { .. } => false,
+        }
+    }
+
+    /// `None`: the range keeps its bytes.
+    const fn new_contents(self) -> Option<NewContents<'static>> {
+        match self {
+            Self::Resize { .. } | Self::Discard { .. } | Self::Zero { .. } => Some(NewContents::Zeros),
+            Self::Copy { .. } => Some(NewContents::Unknown),
+            Self::Allocate { .. } => None,
         }
     }
 

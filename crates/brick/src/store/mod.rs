@@ -9,6 +9,7 @@
 //! changes   the steps that every change of contents or names takes
 //! fops/     one file for each family of requests
 //! quota/    the sizes of folders, and their limits
+//! repair/   repairs what does not fit its checksums; the scrub
 //! snapshots what the store does for a snapshot; `view` serves one
 //! upkeep/   syncs, replay, free space, the landfill, the health check
 //! ```
@@ -16,7 +17,7 @@
 //! Invariants:
 //! * No symbolic link below the brick is ever followed, and no name has a slash: nothing outside the brick is reached.
 //! * `.glusterfs` is never seen nor touched through a name.
-//! * No inode's lock is held across an await: the only awaits are in this file, in `snapshots` and `view`, and for rounds of `quota`.
+//! * No inode's lock is held across an await: the only awaits are in this file, in `repair`, `snapshots` and `view`, and for rounds of `quota`.
 //! * What was acknowledged after an fsync is on disk, or the fd says EIO from then on.
 //!
 //! It can fail with whatever the file system says: ENOSPC, EDQUOT, EIO and EROFS are answered as they are.
@@ -26,6 +27,7 @@ mod changes;
 mod fops;
 mod opening;
 mod quota;
+mod repair;
 mod snapshots;
 mod upkeep;
 mod view;
@@ -36,7 +38,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use brick::StoreParts;
 use mortar_api::quota::{FillingFolder, QuotaAnswer, QuotaQuestion};
-use mortar_types::{Context, Errno, Failure, Fops, Gfid, Outcome, Reply, Request, keys};
+use mortar_types::{Context, Dict, Errno, Failure, Fops, Gfid, Outcome, Reply, Request, keys};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
 use upkeep::health::{self, HealthCheck};
@@ -47,9 +49,10 @@ use crate::intents::Keeper;
 use crate::tree::open_flags;
 
 pub use crate::tree::modes::ModeRule;
-pub use crate::tree::options::{HealthFailure, OnHealthFailure, OpenError, Reserve, StoreOptions};
+pub use crate::tree::options::{HealthFailure, OnHealthFailure, OpenError, Reserve, StoreOptions, SumsOptions};
 pub(crate) use fops::below::Whereabouts;
 pub use opening::{initialise, needs_replay};
+pub use repair::BrickDialer;
 pub use view::ViewRights;
 
 /// Reads and writes up to this size are done where the request came in: the page cache takes them faster than a thread could
@@ -135,7 +138,7 @@ impl Store {
         let (held, brick) = (Arc::clone(&self.brick.tree.barrier).write_owned().await, Arc::clone(&self.brick));
         let resting = tokio::task::spawn_blocking(move || {
             brick.change_list.forget_older_than(Duration::ZERO);
-            brick.intents.rest().map(|()| AtRest { _held: held })
+            brick.intents.rest().and_then(|()| brick.rest_sums()).map(|()| AtRest { _held: held })
         });
         resting.await.unwrap_or(Err(Errno::EIO))
     }
@@ -201,7 +204,10 @@ impl HoldsFiles for Store {
 impl Fops for Store {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         let admitted = self.brick.quota.admit(ctx, &request).await?;
-        let mut outcome = self.perform(ctx, request).await;
+        let mut outcome = match self.brick.tree.sums.is_on() {
+            true => Box::pin(self.brick.perform_repairing(request, |request| self.perform(ctx, request))).await,
+            false => self.perform(ctx, request).await,
+        };
         if let Some(admitted) = admitted {
             admitted.end(&mut outcome);
         }
@@ -219,9 +225,10 @@ impl Fops for Store {
     }
 }
 
-/// Whether a failure may be that of a disk. A stale layout of the parent is refused with EIO too.
+/// Whether a failure may be that of a disk. A stale layout of the parent is refused with EIO too, and damage is reported apart.
 pub(crate) fn may_be_of_the_disk(failure: &Failure) -> bool {
-    failure.errno == Errno::EIO && !failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::PREOP_CHECK_FAILED))
+    let is_explained = |xdata: &Dict| xdata.contains(keys::PREOP_CHECK_FAILED) || xdata.contains(keys::DAMAGED);
+    failure.errno == Errno::EIO && !failure.xdata.as_ref().is_some_and(is_explained)
 }
 
 impl Store {
@@ -275,7 +282,8 @@ impl Store {
             | Request::Ftruncate(_) => true,
             Request::Open(open) => {
                 let may_copy = || self.brick.tree.saver().may_copy(open.gfid, &(0..u64::MAX));
-                open.flags & open_flags::O_TRUNC != 0 && (self.brick.intents.holds(open.gfid) || may_copy())
+                open.flags & open_flags::O_TRUNC != 0
+                    && (self.brick.intents.holds(open.gfid) || may_copy() || self.brick.tree.sums.is_on())
             }
             Request::Write(write) => {
                 write.data.len() > INLINE_IO_BYTES
@@ -288,6 +296,9 @@ impl Store {
                     || fops::data::sync_after(write).is_some()
                     || write.flags & open_flags::O_DSYNC != 0
                     || self.brick.tree.fds.is_synced(write.fd)
+                    || self.brick.tree.sums.is_on()
+                        && (self.brick.tree.files().file(write.gfid, write.fd))
+                            .is_ok_and(|open| self.brick.tree.sums.may_wait(open.summed(), write.offset))
             }
             Request::Seek(_) => self.brick.tree.file_system.waits_for_pool,
             Request::Put(put) => put.data.len() > INLINE_IO_BYTES,
@@ -302,7 +313,7 @@ mod tests {
 
     use mortar_types::fop::{Create, Fsync, Rmdir, Unlink, Write};
     use mortar_types::keys::{GFID_REQ, XATTROP_ENTRY_CREATE};
-    use mortar_types::{Dict, Fd, Value};
+    use mortar_types::{Fd, Value};
 
     use super::*;
     use crate::tree::fds::VirtualDir;

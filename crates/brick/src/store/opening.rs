@@ -40,6 +40,11 @@ impl StoreParts {
         let brick = Self::new(open_parts(Arc::new(root), options)?);
         // On a full disk the replay may need the room of a deleted snapshot.
         brick.follow_snapshots();
+        if health::unsigned_check(&brick.tree.root).is_some() {
+            // Another program has served the brick.
+            brick.tree.sums.turn_off();
+        }
+        brick.follow_sums();
         brick.replay_intents()?;
         health::sign(&brick.tree.root);
         brick.mark_listed_changes();

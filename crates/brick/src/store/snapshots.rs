@@ -149,7 +149,7 @@ impl StoreParts {
     }
 
     /// The inode's changelogs that are not zero.
-    fn marks(&self, gfid: Gfid) -> Result<Vec<(String, Vec<u8>)>> {
+    pub(super) fn marks(&self, gfid: Gfid) -> Result<Vec<(String, Vec<u8>)>> {
         let read = || {
             let (node, mut marks) = (self.tree.find_living(gfid)?.ok_or(Errno::ENOENT)?, Vec::new());
             for name in xattr::list(node.loc())?.iter().filter(|name| name.starts_with(XATTR_AFR_PREFIX.as_bytes())) {

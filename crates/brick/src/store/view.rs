@@ -73,8 +73,16 @@ impl Fops for View {
         if Protection::ReadOnly.refuses(&request) {
             return Err(Errno::EROFS.into());
         }
-        let (view, ctx) = (self.clone(), ctx.clone());
-        Ok(tokio::task::spawn_blocking(move || view.perform(&ctx, request)).await.unwrap_or(Err(Errno::EIO))?)
+        let perform = |request| {
+            let (view, ctx) = (self.clone(), ctx.clone());
+            async move {
+                Ok(tokio::task::spawn_blocking(move || view.perform(&ctx, request)).await.unwrap_or(Err(Errno::EIO))?)
+            }
+        };
+        match self.brick.tree.sums.is_on() && matches!(request, Request::Read(_)) {
+            true => self.brick.perform_repairing(request, perform).await,
+            false => perform(request).await,
+        }
     }
 
     fn name(&self) -> &str {

@@ -12,6 +12,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::tree::inode::Inode;
 use crate::tree::open_flags::O_DSYNC;
+use crate::tree::sums::SummedFile;
 
 /// What an fd number stands for.
 #[derive(Clone, Debug)]
@@ -40,6 +41,10 @@ impl OpenFile {
 
     pub(crate) fn fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
+    }
+
+    pub(crate) fn summed(&self) -> SummedFile<'_> {
+        SummedFile { gfid: self.inode.gfid, fd: self.fd() }
     }
 
     /// EIO once data of the inode failed to reach the disk after this fd was opened: the page cache may hold what the disk does not.

@@ -16,6 +16,7 @@
 //! open files   fds            the table of fd numbers
 //!              open_files     the file that a request's fd stands for (open_flags: how it is opened)
 //! changing     past/          what is saved before a change, for snapshots
+//!              sums/          a checksum for each block
 //! options      options        what a store is opened with (settings holds the current ones)
 //! ```
 
@@ -42,6 +43,7 @@ pub(crate) mod resolve;
 pub(crate) mod settings;
 pub(crate) mod staged_handles;
 pub(crate) mod streak;
+pub(crate) mod sums;
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -76,6 +78,7 @@ pub(crate) struct Tree {
     pub(crate) fds: FdTable,
     pub(crate) dir_handles: handles::DirHandleWrites,
     pub(crate) past: Past,
+    pub(crate) sums: sums::Sums,
     /// Every change holds this for reading, so that a barrier can hold it for writing. Taken before any inode's lock.
     pub(crate) barrier: Arc<RwLock<()>>,
 }
@@ -90,6 +93,7 @@ impl Tree {
         past: Past,
     ) -> Self {
         Self {
+            sums: sums::Sums::new(Arc::clone(&root)),
             root,
             file_system,
             past,

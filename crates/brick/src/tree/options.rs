@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mortar_api::bitrot::ScrubSettings;
 use mortar_logic::quota::QuotaTerms;
 use mortar_logic::snapshot::SnapshotTerms;
 use mortar_types::{Errno, Gfid};
@@ -38,6 +39,14 @@ pub enum HealthFailure {
 
 /// Called once, from the health checker's thread, when the brick's disk no longer answers as it should.
 pub type OnHealthFailure = Arc<dyn Fn(&HealthFailure) + Send + Sync>;
+
+/// How a brick with checksums repairs its files.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct SumsOptions {
+    /// The ids of the other bricks of its replica set that have contents.
+    pub other_copies: Vec<String>,
+    pub scrub: ScrubSettings,
+}
 
 /// How to open a brick. [`StoreOptions::new`] fills in GlusterFS's defaults.
 #[derive(Clone)]
@@ -90,6 +99,8 @@ pub struct StoreOptions {
     pub snapshots: SnapshotTerms,
     /// `None`: the brick counts nothing.
     pub quota: Option<QuotaTerms>,
+    /// `None`: the brick keeps no checksums.
+    pub sums: Option<SumsOptions>,
 }
 
 impl StoreOptions {
@@ -120,6 +131,7 @@ impl StoreOptions {
             lists_changes: false,
             snapshots: SnapshotTerms::default(),
             quota: None,
+            sums: None,
         }
     }
 }

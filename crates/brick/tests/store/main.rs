@@ -18,6 +18,7 @@ mod permission;
 mod quota;
 mod snapshots;
 mod stress;
+mod sums;
 mod support;
 mod syscalls;
 mod times;

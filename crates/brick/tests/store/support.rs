@@ -69,7 +69,7 @@ impl Brick {
 
     pub(crate) fn over(scratch: Scratch, options: impl FnOnce(&Path) -> StoreOptions) -> Self {
         let store = Store::open(options(&scratch.0)).expect("the brick opens");
-        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
         Self { scratch, store, runtime, clock: AtomicU64::new(0) }
     }
 

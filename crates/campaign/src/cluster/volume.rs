@@ -51,6 +51,9 @@ impl Cluster {
         }
         self.volume("start", "")?;
         self.await_whole(self.settings.patience())?;
+        if self.settings.rot {
+            self.volume("bitrot", "enable")?;
+        }
         if self.setup.quota {
             for words in ["enable", "limit-usage / 1PB", "limit-objects / 10000000"] {
                 self.volume("quota", words)?;

@@ -120,7 +120,7 @@ fn volume_command(volume: Volume) -> Result<Command, String> {
         Volume::ClearLocks { name, path, words } => {
             Command::ClearLocks(ClearLocks { name, path, what: locks(&words)? })
         }
-        Volume::Bitrot(_) => return unserved("volume bitrot", "'mortar volume verify VOLNAME' compares the replicas"),
+        Volume::Bitrot { name, words } => crate::bitrot::bitrot(name, &words)?,
         Volume::GeoReplication(_) => {
             return unserved("volume geo-replication", "copy with rsync or a backup program from a mount");
         }

@@ -139,6 +139,8 @@ fn success(command: &Command, answer: &Answer) -> Output {
             Output::out(profile::profile(*action, *parts, bricks))
         }
         (Command::VolumeTop { by, limit, .. }, Answer::Top(bricks)) => Output::out(profile::top(*by, bricks, *limit)),
+        (Command::ChangeBitrot(change), _) => Output::out(super::bitrot::gluster_change(change)),
+        (Command::Scrub(request), Answer::Scrub(status)) => Output::out(super::bitrot::gluster_scrub(request, status)),
         (Command::ChangeQuota(_), _) => Output::out("volume quota : success\n"),
         (Command::ListLimits(request), Answer::Limits(list)) => Output::out(quota::gluster_list(request, list)),
         (Command::Snapshot(command), answer) => Output::out(snapshot::gluster(command, answer)),
@@ -201,6 +203,7 @@ fn failure(command: &Command, why: &str) -> Output {
         Command::Heal { name, action } => gluster_heal::not_started(name, *action, why),
         Command::VolumeTop { .. } => format!("{why}\nvolume top unsuccessful"),
         Command::Snapshot(command) => snapshot::gluster_failure(command, why) + "\nSnapshot command failed",
+        Command::ChangeBitrot(_) | Command::Scrub(_) => format!("Bitrot command failed : {why}"),
         Command::ChangeQuota(_) => format!("quota command failed : {why}"),
         Command::ListLimits(_) => return Output::fail(format!("quota command failed : {why}"), 2),
         // GlusterFS's heal info is a program of its own: it complains on stdout and exits 254.

@@ -4,6 +4,7 @@
 //! files that begin with its name. `table`, `units` and `volume_words` are shared.
 
 pub(crate) mod access;
+mod bitrot;
 pub mod gluster;
 pub mod gluster_growth;
 mod gluster_heal;

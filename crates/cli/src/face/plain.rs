@@ -95,6 +95,8 @@ fn success(command: &Command, answer: &Answer) -> Output {
         (Command::PoolReplaceNode(replace), Answer::ReplacedNode(replaced)) => {
             Output::out(replaced_node(&replace.host, replaced))
         }
+        (Command::ChangeBitrot(change), _) => Output::out(super::bitrot::plain_change(change)),
+        (Command::Scrub(request), Answer::Scrub(status)) => Output::out(super::bitrot::plain_scrub(request, status)),
         (Command::ChangeQuota(change), _) => Output::out(quota::plain_change(change)),
         (Command::ListLimits(request), Answer::Limits(list)) => Output::out(quota::plain_list(request, list)),
         (Command::Snapshot(command), answer) => Output::out(snapshot::plain(command, answer)),

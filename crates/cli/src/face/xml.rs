@@ -77,6 +77,7 @@ fn answered(command: &Command, answer: &Answer) -> Output {
         (Command::VolumeTop { by, limit, .. }, Answer::Top(bricks)) => {
             success(vec![xml_profile::top(*by, bricks, *limit)])
         }
+        (Command::ChangeBitrot(_) | Command::Scrub(_), _) => success(Vec::new()),
         (Command::ChangeQuota(_), _) => success(vec![node("volQuota", vec![])]),
         (Command::ListLimits(request), Answer::Limits(list)) => success(vec![quota::xml_list(request.unit, list)]),
         (Command::Snapshot(command), answer) => success(vec![snapshot::xml(command, answer)]),

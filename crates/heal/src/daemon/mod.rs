@@ -259,6 +259,7 @@ impl Handler for Control {
             Request::Files { .. }
             | Request::Quota { .. }
             | Request::Snapshot { .. }
+            | Request::Scrub { .. }
             | Request::ServedHosts
             | Request::Trace { .. } => {
                 Reply::Error { message: "this is a heal daemon, which serves no files".to_owned() }

@@ -106,6 +106,16 @@ faults! {
          serve on.\n\
          Look into 'dmesg' and 'smartctl -a'. Replace the disk soon: 'mortar volume reset-brick VOLUME BRICK start', exchange it, make \
          and mount a file system, 'mortar volume reset-brick VOLUME BRICK BRICK commit'.";
+    DISK_ROTS = Warning "disk-rots", "Blocks of a brick did not fit their checksums, and were repaired.",
+        "The disk has returned wrong bytes or none, or somebody has changed files in the brick's folder. The brick has taken the right \
+         bytes from another copy. The finding stays for a week after the last repair.\n\
+         The brick's log names the files. Look into 'dmesg' and 'smartctl -a', and replace a disk on which this recurs: \
+         'mortar volume reset-brick'.";
+    FILES_DAMAGED = Error "files-damaged", "Files of a brick do not fit their checksums, and no copy has repaired them.",
+        "The brick answers EIO for the damaged blocks, and asks the other bricks of its replica set again and again. If one of these is \
+         away, bring it back.\n\
+         Otherwise no copy has those bytes. 'mortar volume bitrot VOLUME scrub status' names files and ranges. Write them again from a \
+         backup, or remove the files, through a mount.";
     DISK_SLOW = Warning "disk-slow", "The disk of a brick takes very long for each request, or does not answer.",
         "Every change waits for the slowest copy, so one slow disk makes the whole volume slow. Common causes: a dying disk that tries \
          again and again, a RAID that is being rebuilt, a neighbour on shared storage.\n\

@@ -62,6 +62,7 @@ fn report() -> NodeReport {
         accuses: false,
         filling: Vec::new(),
         past: None,
+        damage: None,
     };
     NodeReport {
         program: "0.1.0".to_owned(),

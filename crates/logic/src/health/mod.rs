@@ -5,6 +5,7 @@
 
 mod bricks;
 mod clients;
+mod damage;
 mod disks;
 pub mod faults;
 mod folders;
@@ -65,6 +66,7 @@ pub fn look(observed: &Observation<'_>) -> PoolStatus {
     findings.extend(jobs::find(observed));
     findings.extend(pairs::find(observed));
     findings.extend(snapshots::find(observed));
+    findings.extend(damage::find(observed));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     PoolStatus {
         by: observed.name_of(observed.local),

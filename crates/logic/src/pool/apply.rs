@@ -79,6 +79,11 @@ fn carry_out(state: &mut PoolConfig, command: Command) -> Result<Applied, Refusa
             let volume = volume_mut(state, &volume)?;
             quota::apply(volume, change).map(|()| changed_volume(volume))
         }
+        Command::ChangeBitrot { volume, change } => {
+            let volume = volume_mut(state, &volume)?;
+            super::bitrot::apply(volume, change)?;
+            Ok(changed_volume(volume))
+        }
         Command::ChangeSnapshots { change: snapshot::SnapshotChange::Prepare, .. } => Ok(Applied::default()),
         Command::ChangeSnapshots { volume, change } => snapshot::apply(state, &volume, change).map(changed_volume),
         Command::ConfigureSnapshots(wanted) => snapshot::configure(state, &wanted).map(|()| changed()),

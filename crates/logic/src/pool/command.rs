@@ -122,6 +122,11 @@ pub enum Command {
         volume: String,
         change: SnapshotChange,
     },
+    /// Needs pool version 8.
+    ChangeBitrot {
+        volume: String,
+        change: mortar_api::bitrot::BitrotChange,
+    },
     /// Needs pool version 7.
     ConfigureSnapshots(ConfigureSnapshots),
 }

@@ -12,7 +12,7 @@
 //! | `v1`, `command`, `refusal` | the stored types, the entries of the log, the reasons to refuse one |
 //! | `apply` | what each command does, with `create` (new volumes), `change` (bricks and jobs) and `fence` (the witness) |
 //! | `access` | members' keys, the doors of volumes, clients and their rights |
-//! | `quota`, `snapshot` | the limits of a volume; its snapshots |
+//! | `quota`, `snapshot`, `bitrot` | the limits of a volume; its snapshots; its checksums |
 //! | `options`, `served`, `groups` | the options that exist, what Mortar does with each, named sets of them |
 //! | `validate`, `hint` | checks of option values, and suggestions for misspelt names |
 //! | `version` | which pool version a command needs |
@@ -22,6 +22,7 @@
 pub mod access;
 pub mod age;
 mod apply;
+pub mod bitrot;
 pub mod change;
 mod command;
 pub mod contents;

@@ -94,6 +94,8 @@ pub enum Refusal {
     Quota(#[from] super::quota::QuotaRefusal),
     #[error(transparent)]
     Snapshot(#[from] SnapshotRefusal),
+    #[error(transparent)]
+    Bitrot(#[from] super::bitrot::BitrotRefusal),
     /// The log's first entry came twice.
     #[error("The pool is formed already")]
     AlreadyFormed,
@@ -122,7 +124,7 @@ impl Refusal {
                 | SnapshotRefusal::OfVolumeOnly,
             ) => RefusalKind::Invalid,
             Self::Snapshot(SnapshotRefusal::Missing(_)) => RefusalKind::NotFound,
-            Self::Access(_) | Self::Quota(_) | Self::Snapshot(_) => RefusalKind::Conflict,
+            Self::Access(_) | Self::Quota(_) | Self::Snapshot(_) | Self::Bitrot(_) => RefusalKind::Conflict,
             Self::NoSuchVolume(_) | Self::NotAMember(_) | Self::NoSuchBrick { .. } => RefusalKind::NotFound,
             Self::NoSuchOption { .. } | Self::NoSuchOptionToReset { .. } => RefusalKind::NotFound,
             Self::VolumeExists(_)

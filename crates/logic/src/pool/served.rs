@@ -130,7 +130,8 @@ pub fn judge(wanted: &[(String, String)]) -> JudgedOptions {
 /// One sentence for each option of the volume that Mortar refuses. GlusterFS or an earlier version may have set it.
 pub fn unserved(volume: &Volume) -> Vec<String> {
     // Only `volume set` is refused for these.
-    let options = volume.options.iter().filter(|(key, _)| !super::quota::SWITCHES.contains(&key.as_str()));
+    let has_command = |key: &str| super::quota::SWITCHES.contains(&key) || key == super::bitrot::BITROT;
+    let options = volume.options.iter().filter(|(key, _)| !has_command(key));
     judge(&options.cloned().collect::<Vec<_>>()).refused
 }
 

@@ -17,7 +17,7 @@ use super::v1::PoolConfig;
 /// The version assumed for programs and pools that state none.
 pub const FIRST: u32 = 1;
 /// The newest version that this program knows.
-pub const NEWEST: u32 = 7;
+pub const NEWEST: u32 = 8;
 
 impl Command {
     /// The lowest pool version whose log may hold this command.
@@ -30,6 +30,7 @@ impl Command {
             Self::ChangeQuota { .. } => super::quota::VERSION,
             Self::ChangeSnapshots { change, .. } => change.needs(),
             Self::ConfigureSnapshots(_) => super::snapshot::FULL_VERSION,
+            Self::ChangeBitrot { .. } => super::bitrot::VERSION,
             _ => FIRST,
         }
     }

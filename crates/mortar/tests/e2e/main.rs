@@ -37,6 +37,7 @@ mod old_volfile;
 mod outage;
 mod quota;
 mod root_squash;
+mod rot;
 mod rotation;
 mod routines;
 mod script;

@@ -75,6 +75,8 @@ metrics! {
     BRICK_FAILED = Counter "mortar_brick_operations_failed_total" ["volume", "brick", "operation"]
         "Calls that were answered with an error; a LOOKUP of a name that is not there is one.";
     BRICK_IO_ERRORS = Counter "mortar_brick_io_errors_total" ["volume", "brick"] "Calls that failed because the disk did.";
+    BRICK_REPAIRED = Counter "mortar_brick_repaired_blocks_total" ["volume", "brick"] "Blocks that did not fit their checksums, and were repaired.";
+    BRICK_DAMAGED = Gauge "mortar_brick_damaged_files" ["volume", "brick"] "Files with such blocks that no copy has repaired.";
     BRICK_READ = Counter "mortar_brick_read_bytes_total" ["volume", "brick"] "Contents that clients have read.";
     BRICK_WRITTEN = Counter "mortar_brick_written_bytes_total" ["volume", "brick"] "Contents that clients have written.";
     BRICK_CLIENTS = Gauge "mortar_brick_clients" ["volume", "brick"] "Connections of clients, healers among them.";

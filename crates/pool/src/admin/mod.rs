@@ -17,10 +17,12 @@
 //! | `brick_maintenance` | clearing locks, rotating logs |
 //! | `heal`, `rebalance` | commands for heald and for rebalances, and their progress |
 //! | `status`, `profile`, `observe` | what runs where; what bricks have counted; the pool's status and history |
+//! | `bitrot` | checksums and the scrub |
 //! | `quota`, `snapshot`, `snapshot_copy` | limits on folders, and their sizes; snapshots; their restores and clones |
 //! | `version` | the nodes' programs, the pool's version, saving the configuration |
 //! | `hooks` | the admin's scripts on all members around a change |
 
+mod bitrot;
 mod brick_maintenance;
 mod brick_placement;
 mod bricks;
@@ -83,7 +85,7 @@ pub(crate) fn peer_router(mortard: Arc<Mortard>) -> Router {
     let router = observe::internal_routes(version::internal_routes(takeover::routes(inspection::routes(router))));
     let router =
         trail::internal_routes(doors::internal_routes(clients::internal_routes(quota::internal_routes(router))));
-    let router = snapshot::internal_routes(router);
+    let router = bitrot::internal_routes(snapshot::internal_routes(router));
     let door = axum::middleware::from_fn_with_state(Arc::clone(&mortard.node), strangers::door);
     router.layer(axum::extract::DefaultBodyLimit::max(REQUEST_BYTES_MAX)).layer(door).with_state(mortard)
 }
@@ -92,6 +94,6 @@ fn api_routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     let router =
         trail::routes(doors::routes(clients::routes(rotation::routes(bricks::routes(rebalance::routes(router))))));
     let router = heal::routes(options::routes(volume::routes(status::routes(peer::routes(quota::routes(router))))));
-    let router = snapshot::routes(snapshot_copy::routes(router));
+    let router = bitrot::routes(snapshot::routes(snapshot_copy::routes(router)));
     profile::routes(observe::routes(brick_maintenance::routes(replace_node::routes(version::routes(router)))))
 }

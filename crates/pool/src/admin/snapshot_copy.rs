@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use mortar_api::bitrot::{BitrotChange, ScrubSettings};
 use mortar_api::snapshot::{
     CloneSnapshot, CopiedSnapshot, CopyProgress, CreateSnapshot, GetCopyProgress, RestoreSnapshot, SnapshotOrigin,
 };
 use mortar_api::volume::{BrickRef, Create};
 use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::snapshot::{Restoring, Snapshot, SnapshotChange};
-use mortar_logic::pool::{Brick, Command, NewBrick, Volume, VolumeState, fence};
+use mortar_logic::pool::{Brick, Command, NewBrick, Volume, VolumeState, bitrot, fence};
 use mortar_logic::snapshot::RESTORER;
 use mortar_logic::snapshot::diff::VolumeDiff;
 use mortar_snapshot::restore::{Restore, RestoreError, check_path};
@@ -261,7 +262,12 @@ async fn take_settings(node: &Node, origin: &Volume, name: &str) -> Result<Vec<S
     let clone = Node::find_volume(&view.state, name)?;
     let differs =
         |(key, value): &&(String, String)| clone.option(key) != Some(value) && !NOT_CLONED.contains(&&key[..]);
-    for option in origin.options.iter().filter(differs) {
+    if let Some(ScrubSettings { throttle, frequency, .. }) = origin.scrub_settings() {
+        for change in [BitrotChange::Enable, BitrotChange::Throttle(throttle), BitrotChange::Frequency(frequency)] {
+            node.write(Command::ChangeBitrot { volume: name.to_owned(), change }).await?;
+        }
+    }
+    for option in origin.options.iter().filter(differs).filter(|(key, _)| !bitrot::OPTIONS.contains(&&key[..])) {
         match node.write(Command::SetOptions { volume: name.to_owned(), options: vec![option.clone()] }).await {
             Err(error) if error.kind == ErrorKind::Invalid => {
                 notes.push(format!("The clone lacks {}: {error}", option.0));

@@ -34,11 +34,15 @@ pub(crate) fn volfile(state: &PoolConfig, key: &str, trust: Trust, data_dir: &Pa
                 Ok(volgen::snapshot(volume, snapshot, trust))
             }
             catalog::SERVICE => Ok(volgen::snaps::catalog(named(name)?).ok_or(Errno::ENOENT)?.to_string()),
-            "view" => {
-                let [name, id, number] = name.split('/').collect::<Vec<_>>()[..] else { return Err(Errno::ENOENT) };
-                let (volume, number) = (named(name)?, number.parse().map_err(|_| Errno::ENOENT)?);
+            "view" | "brick" => {
+                let (name, id, snapshot) = match name.split('/').collect::<Vec<_>>()[..] {
+                    [name, id] if service == "brick" => (name, id, None),
+                    [name, id, number] if service == "view" => (name, id, Some(number.parse().or(Err(Errno::ENOENT))?)),
+                    _ => return Err(Errno::ENOENT),
+                };
+                let volume = named(name)?;
                 let index = volume.bricks.iter().position(|brick| brick.brick_id == id);
-                for_trusted(index.map(|index| volgen::view(volume, index, number)))
+                for_trusted(index.map(|index| volgen::one_brick(volume, index, snapshot)))
             }
             "shd" => for_trusted(volgen::self_heal_daemon(named(name)?)),
             "rebalance" => for_trusted(volgen::rebalance(named(name)?)),

@@ -220,6 +220,7 @@ impl BrickSampler {
             accuses: false,
             filling: observed.filling.clone(),
             past: observed.past.clone(),
+            damage: observed.damage,
         };
         let name = format!("{}:{}", brick.host, brick.path);
         let pid = self.running.map(|(pid, _)| pid);

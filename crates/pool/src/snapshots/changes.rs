@@ -46,7 +46,8 @@ async fn compare(node: &Node, volume: &Volume, from: Option<&Snapshot>, to: &Sna
             );
             return Err(Error::new(ErrorKind::Unreachable, message));
         };
-        let graph = connect::serving(node, volume, &volgen::view(volume, index, first.number), "mortard").await?;
+        let graph =
+            connect::serving(node, volume, &volgen::one_brick(volume, index, Some(first.number)), "mortard").await?;
         sets.push(SetView { view: graph.top, is_new: older.is_none() });
     }
     diff::between(sets, to.number).await.map_err(|errno| {

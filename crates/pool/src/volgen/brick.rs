@@ -55,6 +55,17 @@ pub fn brick(volume: &Volume, index: usize, around: Surroundings<'_>) -> Option<
     let stub = graph.layer(volume, "features/bitrot-stub");
     stub.set("export", path);
     stub.set("bitrot", bitrot);
+    if let Some(scrub) = volume.scrub_settings() {
+        // Only Mortar's bricks know these options.
+        let others = volume.set_of(index).filter(|other| *other != index && !volume.bricks[*other].arbiter);
+        let others: Vec<&str> = others.map(|other| volume.bricks[other].brick_id.as_str()).collect();
+        if !others.is_empty() {
+            stub.set("other-copies", others.join(","));
+        }
+        stub.set("scrub-throttle", scrub.throttle.word());
+        stub.set("scrub-frequency", scrub.frequency.word());
+        stub.set("scrub-paused", scrub.is_paused.to_string());
+    }
     graph.layer(volume, "features/access-control");
     graph.layer(volume, "features/locks");
     graph.layer(volume, "features/worm");

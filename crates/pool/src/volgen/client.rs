@@ -82,9 +82,10 @@ pub fn snapshot(volume: &Volume, snapshot: &Snapshot, trust: Trust) -> String {
     graph.text()
 }
 
-/// The volfile of a process of the pool that asks one brick about a snapshot.
-pub(crate) fn view(volume: &Volume, index: usize, number: u64) -> String {
-    let (mut graph, path) = (Graph::default(), view_name(&volume.bricks[index].path, number));
+/// The volfile of a process of the pool that asks one brick, or its view of the snapshot with this number.
+pub(crate) fn one_brick(volume: &Volume, index: usize, snapshot: Option<u64>) -> String {
+    let (mut graph, path) = (Graph::default(), &volume.bricks[index].path);
+    let path = snapshot.map_or_else(|| path.clone(), |number| view_name(path, number));
     graph.push(brick_client(volume, index, Trust::Trusted).with("remote-subvolume", path));
     graph.set_plain_options(&Values::new(volume));
     graph.text()
@@ -258,6 +259,10 @@ fn brick_client(volume: &Volume, index: usize, trust: Trust) -> Translator {
     let mut client = connection(volume, brick.brick_id.clone(), &brick.host, &brick.path, trust);
     client.set_tls_options(volume);
     client.set(keys::ROSTER, roster(volume, index).to_string());
+    if volume.scrub_settings().is_some() {
+        // Only the brick can compare contents with their sums.
+        client.set("own-brick", "off");
+    }
     client
 }
 

@@ -73,7 +73,9 @@ impl Handler for Process {
             Request::Observe => Reply::Observed(Box::default()),
             Request::ServedHosts => Reply::ServedHosts { hosts: Vec::new() },
             Request::Files { .. } => Reply::Files { files: Vec::new() },
-            Request::Quota { .. } | Request::Snapshot { .. } => Reply::Error { message: "quota is off".to_owned() },
+            Request::Quota { .. } | Request::Snapshot { .. } | Request::Scrub { .. } => {
+                Reply::Error { message: "quota is off".to_owned() }
+            }
             Request::Reload | Request::Heal { .. } | Request::Trace { .. } => Reply::Ok,
         }
     }

@@ -27,6 +27,7 @@ impl Handler for Brick {
             | Request::Files { .. }
             | Request::Quota { .. }
             | Request::Snapshot { .. }
+            | Request::Scrub { .. }
             | Request::ServedHosts
             | Request::Trace { .. } => std::future::pending().await,
         }

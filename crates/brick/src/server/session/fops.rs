@@ -118,6 +118,12 @@ impl ClientSession {
         if let Some(reply) = self.answer_here(&request) {
             return Ok(reply);
         }
+        if let (true, Request::Read(read)) = (bound.trusted, &request)
+            && read.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::UNCHECKED))
+        {
+            // The layers above the store would recall what clients have answered early, and one of those may be waiting.
+            return Ok(Box::pin(self.brick.stack.store.read_unchecked(read.clone())).await?.into());
+        }
         if request.effect().is_change() && request.effect() != Effect::Marks {
             self.changes.fetch_add(1, Ordering::SeqCst);
         }

@@ -14,7 +14,8 @@ const CHECKED_BYTES_MAX: u32 = 16 << 20;
 impl Extents<'_> {
     pub(crate) fn rchecksum(&self, request: &Rchecksum) -> Outcome<RchecksumReply> {
         let open = self.tree.files().file(request.gfid, request.fd)?;
-        let data = file::read_at(open.fd(), request.offset, request.len.min(CHECKED_BYTES_MAX) as usize)?;
+        let read = || file::read_at(open.fd(), request.offset, request.len.min(CHECKED_BYTES_MAX) as usize);
+        let data = self.tree.sums.checked(open.summed(), request.offset, read)?;
         if request.xdata.as_ref().is_some_and(|xdata| xdata.contains(BLAKE3)) {
             let (strong, xdata) = (blake3::hash(&data).as_bytes().to_vec(), Dict::new().with(BLAKE3, Value::Int(1)));
             return Ok(RchecksumReply { flags: 1, weak: 0, strong: strong.into(), xdata: Some(xdata) });

@@ -66,22 +66,24 @@ impl Data<'_> {
     pub(crate) fn read(&self, request: &Read) -> Outcome<ReadReply> {
         let open = self.tree.files().file(request.gfid, request.fd)?;
         let size = read_size(&open, request)?;
-        let reply = self.read_reply(&open, request, file::read_once(open.fd(), request.offset, size)?)?;
+        let checked = |read: &dyn Fn() -> Result<Vec<u8>>| self.tree.sums.checked(open.summed(), request.offset, read);
+        let reply = self.read_reply(&open, request, checked(&|| file::read_once(open.fd(), request.offset, size))?)?;
         if is_whole(&reply, size) {
             return Ok(reply);
         }
         // The read was short, but not at the end of the file, and a client would take the rest for zeroes. Read again, so
         // that an error shows. The end is the one seen first: a file that keeps growing would never be read to its end.
-        let data = Bytes::from(file::read_at(open.fd(), request.offset, size)?);
+        let data = Bytes::from(checked(&|| file::read_at(open.fd(), request.offset, size))?);
         let eof = reaches_end(request, &data, reply.stat.size);
         Ok(ReadReply { data, eof, ..reply })
     }
 
-    /// Like [`Self::read`], but answers `None` instead of waiting for the disk.
+    /// Like [`Self::read`], but answers `None` instead of waiting for the disk or reporting damage.
     pub(crate) fn read_cached(&self, request: &Read) -> Outcome<Option<ReadReply>> {
         let open = self.tree.files().file(request.gfid, request.fd)?;
         let size = request.size as usize;
-        let Some(data) = file::read_cached(open.fd(), request.offset, size)? else {
+        let data = file::read_cached(open.fd(), request.offset, size)?;
+        let Some(data) = data.filter(|data| self.tree.sums.fit(open.summed(), request.offset, data)) else {
             return Ok(None);
         };
         let reply = self.read_reply(&open, request, data)?;

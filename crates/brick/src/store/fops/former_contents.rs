@@ -31,7 +31,7 @@ use crate::store::fops::new_entry::{Creation, Creations};
 use crate::tree::Tree;
 use crate::tree::handle_path::{DirHandle, HIDDEN_DIR, HandlePath, gfid_text, hidden_path};
 use crate::tree::resolve::is_regular;
-use crate::tree::{gfid2path, past};
+use crate::tree::{gfid2path, past, sums};
 
 const FOLDER: &[u8] = b".glusterfs/mortar";
 const NOTE_BYTES_MAX: usize = 64;
@@ -62,6 +62,7 @@ pub(crate) fn set_aside(root: BorrowedFd<'_>) -> Result<()> {
     make_dir(new.as_fd(), HIDDEN_DIR)?;
     let new_hidden = at::open_dir(new.as_fd(), HIDDEN_DIR)?;
     past::discard(root)?;
+    sums::discard(root)?;
     for name in dirents::names(root)?.into_iter().filter(|name| name != HIDDEN_DIR) {
         at::rename(root, &name, new.as_fd(), &name)?;
     }

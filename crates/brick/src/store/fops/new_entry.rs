@@ -125,6 +125,7 @@ impl Creations<'_> {
             self.intents.checkpoint()?;
         }
         creation.inode.forget();
+        self.tree.sums.begin_file(creation.gfid(), loc)?;
         xattr::set(loc, XATTR_GFID.as_bytes(), creation.gfid().as_bytes(), SetMode::Create)?;
         // The brick's process is root, so a new inode is 0:0, or has the group of its setgid parent.
         let made_with_gid = if creation.parent_stat.st_mode & S_ISGID != 0 { creation.parent_stat.st_gid } else { 0 };

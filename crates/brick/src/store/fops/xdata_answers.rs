@@ -17,6 +17,7 @@ use crate::tree::Tree;
 use crate::tree::attributes::has_xattr_namespace;
 use crate::tree::inode::Inode;
 use crate::tree::resolve::is_regular;
+use crate::tree::sums::SummedFile;
 use crate::tree::{acl_text, gfid2path, open_flags};
 
 /// The most of a file that a lookup carries: quick-read's largest setting is 1 MiB.
@@ -45,7 +46,7 @@ impl XdataAnswers<'_> {
             match key {
                 LIST_XATTR | LINK_COUNT => {}
                 CONTENT => {
-                    if let Some(content) = content(subject, value)? {
+                    if let Some(content) = content(self.tree, subject, value)? {
                         reply.set(CONTENT, Value::ptr(content));
                     }
                 }
@@ -129,7 +130,7 @@ impl XdataAnswers<'_> {
     }
 }
 
-fn content(subject: &Subject<'_>, max: &Value) -> Result<Option<Vec<u8>>> {
+fn content(tree: &Tree, subject: &Subject<'_>, max: &Value) -> Result<Option<Vec<u8>>> {
     let max = max.as_u64().unwrap_or(0).min(CONTENT_BYTES_MAX);
     let size = u64::try_from(subject.stat.st_size).unwrap_or(u64::MAX);
     if !is_regular(subject.stat) || size > max {
@@ -140,9 +141,14 @@ fn content(subject: &Subject<'_>, max: &Value) -> Result<Option<Vec<u8>>> {
     }
     let Loc::At(dir, name) = subject.loc else { return Ok(None) };
     let opened = mortar_sys::at::open(dir, name, open_flags::of_client(0), 0)?;
-    let data = file::read_at(std::os::fd::AsFd::as_fd(&opened), 0, size as usize)?;
+    let file = SummedFile { gfid: subject.inode.gfid, fd: std::os::fd::AsFd::as_fd(&opened) };
+    // The client's READ has damage repaired.
+    let data = match file::read_at(file.fd, 0, size as usize) {
+        Err(Errno::EIO) => return Ok(None),
+        data => data?,
+    };
     // Grown or cut since the stat: content that contradicts the attributes would be cached as truth.
-    Ok((data.len() as u64 == size).then_some(data))
+    Ok((data.len() as u64 == size && tree.sums.fit(file, 0, &data)).then_some(data))
 }
 
 fn answer_acl(subject: &Subject<'_>, xattr_name: &str, key: &'static str, reply: &mut Dict) {

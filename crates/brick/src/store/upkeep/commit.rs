@@ -37,9 +37,16 @@ impl Store {
     /// Returns whether all earlier changes are on the disk.
     async fn commit(&self) -> bool {
         let brick = Arc::clone(&self.brick);
-        if brick.is_uncommitted.swap(false, Ordering::AcqRel)
-            && let Ok(Err(errno)) = tokio::task::spawn_blocking(move || brick.syncing().sync_all_unasked()).await
-        {
+        let committing = move || {
+            let sealed = brick.tree.sums.seal();
+            if brick.is_uncommitted.swap(false, Ordering::AcqRel) || sealed.is_some() {
+                brick.syncing().sync_all_unasked()?;
+            }
+            // No client waits for the sums.
+            drop(sealed.map(|sealed| tokio::task::spawn_blocking(move || brick.tree.sums.store(sealed))));
+            Ok::<_, mortar_types::Errno>(())
+        };
+        if let Ok(Err(errno)) = tokio::task::spawn_blocking(committing).await {
             tracing::error!(%errno, "the brick's file system could not be synced: check the disk, then run `volume verify`");
             self.brick.is_uncommitted.store(true, Ordering::Release);
             return false;

@@ -159,6 +159,7 @@ impl Replayer<'_> {
             Err(error) => return Err(error),
         };
         let opened = at::open_unnamed(parent.as_fd(), OpenFlags::RDWR, 0o600)?;
+        self.tree.sums.begin_file(synced.gfid, Loc::Fd(opened.as_fd()))?;
         self.restore_bytes(synced.gfid, &opened, 0, &synced.contents)?;
         self.restore_attributes(&opened, synced)?;
         let inode = self.tree.inodes.get(synced.gfid);

@@ -48,7 +48,7 @@ pub(crate) use links::LinkFinder;
 pub(crate) use merging::merge_deleted;
 pub(crate) use reading::Moment;
 pub(crate) use record::{InodeRecord, is_saved_xattr};
-pub(crate) use saving::Saved;
+pub(crate) use saving::{SAVED_BLOCK_BYTES, Saved};
 pub(crate) use space::{measure, measured_bytes};
 pub(crate) use telling::Teller;
 

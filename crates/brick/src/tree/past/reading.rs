@@ -17,6 +17,7 @@ use crate::tree::Tree;
 use crate::tree::handle_path::HIDDEN_DIR;
 use crate::tree::open_files::open_place;
 use crate::tree::resolve::{Node, gfid_of};
+use crate::tree::sums::SummedFile;
 
 /// The brick at one of its snapshots. EIO once that is deleted, and where a thing is lost.
 #[derive(Clone, Copy)]
@@ -116,8 +117,9 @@ impl Moment<'_> {
         self.with(gfid, |history| {
             let (mut bytes, mut found) = (vec![0; (wanted.end - wanted.start) as usize], RangeSet::new());
             // Returns whether the file has all of the range.
-            let mut fill = |from: BorrowedFd<'_>, range: Range<u64>| {
-                let part = file::read_at(from, range.start, (range.end - range.start) as usize)?;
+            let mut fill = |fd: BorrowedFd<'_>, range: Range<u64>| {
+                let read = || file::read_at(fd, range.start, (range.end - range.start) as usize);
+                let part = self.tree.sums.checked(SummedFile { gfid, fd }, range.start, read)?;
                 bytes[(range.start - wanted.start) as usize..][..part.len()].copy_from_slice(&part);
                 Ok::<_, Errno>(part.len() as u64 == range.end - range.start)
             };

@@ -1,0 +1,297 @@
+//! Repairs contents that do not fit their [sums](crate::tree::sums), with bytes of the other bricks of the replica set.
+//!
+//! A repair needs no lock of the set and leaves no mark, because it writes only bytes that fit this brick's own sums (ADR 35).
+//!
+//! ```text
+//! copies   reads from the other bricks
+//! record   what is remembered of scrubs and damage
+//! scrub    reads the whole brick, and tries failed repairs again
+//! ```
+
+mod copies;
+mod record;
+mod scrub;
+
+use std::ops::Range;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use mortar_api::bitrot::{DamageSummary, ScrubReport};
+use mortar_logic::snapshot::diff::escaped;
+use mortar_sys::at::OpenFlags;
+use mortar_sys::clock::now_ms;
+use mortar_sys::{Loc, Result, file};
+use mortar_types::fop::{Discard, Ftruncate, Rchecksum, Read, ReadReply, Truncate, Zerofill};
+use mortar_types::keys::{DAMAGED, UNCHECKED, XATTR_AFR_DIRTY};
+use mortar_types::open_flags::O_TRUNC;
+use mortar_types::{Dict, Errno, Failure, Gfid, Outcome, Reply, Request, Value};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use copies::OtherCopies;
+use record::ScrubRecord;
+
+use super::Store;
+use super::brick::StoreParts;
+use crate::tree::open_files::open_place;
+use crate::tree::past::SAVED_BLOCK_BYTES;
+use crate::tree::resolve::is_regular;
+use crate::tree::sums::{BLOCK_BYTES, Damage, OtherCopy, ROW_BYTES, ReadFrom, SummedFile, parts};
+
+pub use copies::BrickDialer;
+
+pub(super) struct Repairs {
+    copies: OtherCopies,
+    record: Mutex<ScrubRecord>,
+    /// Wakes the scrub.
+    pub(super) wake: Notify,
+    /// Counts requests for contents, to which the scrub yields.
+    requests: AtomicU64,
+}
+
+impl Repairs {
+    pub(super) fn new(root: &Path) -> Self {
+        let (copies, wake, requests) = Default::default();
+        Self { copies, record: Mutex::new(ScrubRecord::load(root)), wake, requests }
+    }
+}
+
+/// A file that is open for a repair.
+struct Patient {
+    gfid: Gfid,
+    fd: OwnedFd,
+}
+
+impl Patient {
+    fn file(&self) -> SummedFile<'_> {
+        SummedFile { gfid: self.gfid, fd: self.fd.as_fd() }
+    }
+}
+
+fn span(offset: u64, size: impl Into<u64>) -> Range<u64> {
+    offset..offset.saturating_add(size.into())
+}
+
+/// The contents that a request sends to its client.
+fn read_range(request: &Request) -> Option<(Gfid, Range<u64>)> {
+    match *request {
+        Request::Read(Read { gfid, offset, size, .. })
+        | Request::Rchecksum(Rchecksum { gfid, offset, len: size, .. }) => Some((gfid, span(offset, size))),
+        _ => None,
+    }
+}
+
+/// The contents that a request replaces.
+fn replaced_range(request: &Request) -> Option<(Gfid, Range<u64>)> {
+    use Request as R;
+    Some(match request {
+        R::Write(write) => (write.gfid, span(write.offset, write.data.len() as u64)),
+        R::CopyFileRange(copy) => (copy.gfid_out, span(copy.offset_out, copy.size)),
+        R::Open(open) if open.flags & O_TRUNC != 0 => (open.gfid, 0..u64::MAX),
+        R::Truncate(Truncate { gfid, offset, .. }) | R::Ftruncate(Ftruncate { gfid, offset, .. }) => {
+            (*gfid, *offset..u64::MAX)
+        }
+        R::Discard(Discard { gfid, offset, size, .. }) | R::Zerofill(Zerofill { gfid, offset, size, .. }) => {
+            (*gfid, span(*offset, *size))
+        }
+        _ => return None,
+    })
+}
+
+fn damaged() -> Failure {
+    Failure { errno: Errno::EIO, xdata: Some(Dict::new().with(DAMAGED, Value::Int(1))) }
+}
+
+impl Store {
+    pub fn reach_other_bricks_by(&self, dialer: Arc<dyn BrickDialer>) {
+        self.brick.repairs.copies.dialer.get_or_init(|| dialer);
+    }
+
+    /// `starts`: a scrub begins, unless one runs. `None` if the brick keeps no sums.
+    pub fn scrub_report(&self, starts: bool) -> Option<ScrubReport> {
+        let mut record = self.brick.tree.sums.is_on().then(|| self.brick.repairs.record.lock())?;
+        if starts {
+            record.start();
+            self.brick.repairs.wake.notify_one();
+        }
+        Some(record.report())
+    }
+
+    pub(crate) fn damage(&self) -> Option<DamageSummary> {
+        self.brick.tree.sums.is_on().then(|| self.brick.repairs.record.lock().summary())
+    }
+
+    /// Answers another brick that repairs its copy ([`UNCHECKED`]).
+    ///
+    /// # Errors
+    /// What the file system says.
+    pub async fn read_unchecked(&self, Read { gfid, offset, size, .. }: Read) -> Outcome<ReadReply> {
+        let reading = self.brick.blocking(move |brick| {
+            let patient = brick.admit(gfid, OpenFlags::RDONLY)?.ok_or(Errno::ENOENT)?;
+            let data = file::read_at(patient.fd.as_fd(), offset, u64::from(size).min(ROW_BYTES) as usize)?;
+            let is_vouched = brick.tree.sums.vouch(patient.file(), offset, &data) == Some(true);
+            let stat = brick.tree.attributes().iatt_with(gfid, None, &Loc::Fd(patient.fd.as_fd()).stat()?);
+            let (eof, xdata) = (data.len() < size as usize, Dict::new().with(UNCHECKED, Value::Int(is_vouched.into())));
+            Ok(ReadReply { stat, data: data.into(), eof, xdata: Some(xdata) })
+        });
+        Ok(reading.await?)
+    }
+}
+
+impl StoreParts {
+    async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let brick = Arc::clone(self);
+        tokio::task::spawn_blocking(move || work(&brick)).await.unwrap_or(Err(Errno::EIO))
+    }
+
+    /// Performs a request. What it reads is repaired if that fails, and what it copies is repaired before.
+    pub(super) async fn perform_repairing<F: Future<Output = Outcome<Reply>>>(
+        self: &Arc<Self>,
+        request: Request,
+        perform: impl Fn(Request) -> F,
+    ) -> Outcome<Reply> {
+        if let Some((gfid, range)) = replaced_range(&request) {
+            self.repairs.requests.fetch_add(1, Ordering::Relaxed);
+            if let Request::CopyFileRange(copy) = &request {
+                Box::pin(self.repair(copy.gfid_in, span(copy.offset_in, copy.size), ReadFrom::Cache)).await?;
+            }
+            if self.tree.saver().may_copy(gfid, &range) {
+                let end = range.end.checked_next_multiple_of(SAVED_BLOCK_BYTES).unwrap_or(u64::MAX);
+                // What is damaged for good must still be overwritten.
+                drop(
+                    Box::pin(self.repair(gfid, range.start - range.start % SAVED_BLOCK_BYTES..end, ReadFrom::Cache))
+                        .await,
+                );
+            }
+        }
+        let Some((gfid, range)) = read_range(&request) else { return perform(request).await };
+        self.repairs.requests.fetch_add(1, Ordering::Relaxed);
+        match perform(request.clone()).await {
+            Err(failure) if failure.errno == Errno::EIO => Box::pin(self.repair(gfid, range, ReadFrom::Cache)).await?,
+            outcome => return outcome,
+        }
+        perform(request).await
+    }
+
+    /// `None` if the brick has no such regular file.
+    fn admit(&self, gfid: Gfid, flags: OpenFlags) -> Result<Option<Arc<Patient>>> {
+        let opened = self
+            .tree
+            .find_with_stat(gfid)
+            .and_then(|(node, stat)| stat.filter(is_regular).map(|_| open_place(&node, flags)).transpose());
+        match opened {
+            Err(Errno::ENOENT | Errno::ESTALE) => Ok(None),
+            opened => Ok(opened?.map(|fd| Arc::new(Patient { gfid, fd }))),
+        }
+    }
+
+    /// Succeeds if the range has no damage afterwards.
+    async fn repair(self: &Arc<Self>, gfid: Gfid, range: Range<u64>, from: ReadFrom) -> Outcome<()> {
+        let admitted = self.blocking(move |brick| {
+            let flags = if from == ReadFrom::Disk { OpenFlags::DIRECT } else { OpenFlags::RDONLY };
+            let Some(patient) = brick.admit(gfid, flags).or_else(|_| brick.admit(gfid, OpenFlags::RDONLY))? else {
+                return Ok(None);
+            };
+            Ok(Some((brick.tree.sums.coverage(patient.file())?.until, patient)))
+        });
+        let (until, patient) = match admitted.await? {
+            Some((until @ 1.., patient)) => (until, patient),
+            _ => {
+                self.repairs.record.lock().note_damage(gfid, String::new(), 0..u64::MAX, Vec::new());
+                return Ok(());
+            }
+        };
+        // Beyond the sums only the size can be wrong, which a look at any block shows.
+        let (start, mut is_whole) = (range.start.min(until - 1), true);
+        let blocks = start - start % BLOCK_BYTES..range.end.clamp(start + 1, until).next_multiple_of(BLOCK_BYTES);
+        for (_, part) in parts(blocks, ROW_BYTES) {
+            let (looked_at, seen) = (Arc::clone(&patient), part.clone());
+            let found = self.blocking(move |brick| brick.tree.sums.find_damage(looked_at.file(), &seen, from)).await?;
+            let left = if found.is_none() { found } else { self.mend(gfid, &part, found).await };
+            is_whole &= left.is_none();
+            if !left.is_none() || self.repairs.record.lock().is_damaged(gfid) {
+                let path = self.path_of(gfid).await;
+                let mut record = self.repairs.record.lock();
+                if !record.is_damaged(gfid) {
+                    tracing::error!(%gfid, path, ?left, "a file does not fit its checksums, and no other copy does");
+                }
+                record.note_damage(gfid, path.clone(), until..u64::MAX, Vec::new());
+                record.note_damage(gfid, path, part, left.blocks.into_iter().chain(left.end).collect());
+            }
+        }
+        if is_whole { Ok(()) } else { Err(damaged()) }
+    }
+
+    /// Tries the brick's own page cache, and then the other bricks. Returns the damage that is left.
+    async fn mend(self: &Arc<Self>, gfid: Gfid, part: &Range<u64>, found: Damage) -> Damage {
+        let (settings, mut others) = (Arc::clone(&self.tree.settings.get()), Vec::new());
+        let ids = settings.sums.iter().flat_map(|sums| &sums.other_copies);
+        let wanted = found.blocks.first().zip(found.blocks.last()).map(|(first, last)| first.start..last.end);
+        let wanted = wanted.unwrap_or(part.start..part.start + 1);
+        let offset = wanted.start;
+        let size = (wanted.end - offset) as usize;
+        let own = self.treat(gfid, found.clone(), move |brick, file, left| {
+            let bytes = file::read_at(file.fd, offset, size)?.into();
+            brick.tree.sums.mend(file, left, &OtherCopy { offset, bytes, size: 0, is_vouched: false })
+        });
+        let mut left = own.await;
+        for id in ids.clone() {
+            if left.is_none() {
+                break;
+            }
+            match self.repairs.copies.read(id, gfid, &wanted).await {
+                Ok(other) => {
+                    others.push(other.clone());
+                    left =
+                        self.treat(gfid, left, move |brick, file, left| brick.tree.sums.mend(file, left, &other)).await;
+                }
+                Err(errno) => tracing::debug!(%gfid, %errno, id, "another copy cannot be read"),
+            }
+        }
+        if !left.is_none() && others.len() == ids.count() {
+            let outvoting = self.treat(gfid, left, move |brick, file, left| {
+                // A copy that lacks a write agrees with a disk that has lost it.
+                let accuses = brick.marks(gfid)?.iter().any(|(key, _)| key != XATTR_AFR_DIRTY);
+                if accuses { Ok(left.clone()) } else { brick.tree.sums.outvote(file, left, &others) }
+            });
+            left = outvoting.await;
+        }
+        let count = |damage: &Damage| (damage.blocks.len() + damage.end.iter().len()) as u64;
+        if let blocks @ 1.. = count(&found).saturating_sub(count(&left)) {
+            self.repairs.record.lock().note_repair(blocks, now_ms());
+            let path = self.path_of(gfid).await;
+            tracing::warn!(%gfid, path, offset, blocks, "blocks did not fit their checksums, and are repaired");
+        }
+        left
+    }
+
+    /// Runs a step that may write to the file, and syncs that. Returns the damage that is left.
+    async fn treat(
+        self: &Arc<Self>,
+        gfid: Gfid,
+        damage: Damage,
+        step: impl FnOnce(&Self, SummedFile<'_>, &Damage) -> Result<Damage> + Send + 'static,
+    ) -> Damage {
+        let (pass, before) = (Arc::clone(&self.tree.barrier).read_owned().await, damage.clone());
+        let treating = self.blocking(move |brick| {
+            let Some(patient) = brick.admit(gfid, OpenFlags::RDWR)? else { return Ok(Damage::default()) };
+            let left = step(brick, patient.file(), &before)?;
+            drop(pass);
+            if left == before { Ok(left) } else { file::fdatasync(patient.fd.as_fd()).map(|()| left) }
+        });
+        treating
+            .await
+            .inspect_err(|errno| tracing::debug!(%gfid, %errno, "a step of a repair has failed"))
+            .unwrap_or(damage)
+    }
+
+    async fn path_of(self: &Arc<Self>, gfid: Gfid) -> String {
+        let paths = self.blocking(move |brick| brick.tree.notes().paths_of(gfid, brick.tree.find(gfid)?.loc())).await;
+        paths.ok().and_then(|paths| Some(escaped(paths.first()?))).unwrap_or_default()
+    }
+}

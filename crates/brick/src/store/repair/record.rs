@@ -1,0 +1,137 @@
+//! What a brick remembers of its scrubs and its damage, also over a restart. Losing it loses only progress.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use mortar_api::bitrot::{DamageSummary, DamagedFile, ScrubPass, ScrubReport, ScrubSettings};
+use mortar_types::Gfid;
+use rangemap::RangeSet;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::tree::sums::FOLDER;
+
+const FORMAT: u32 = 1;
+/// More damaged files are not listed. Reads of them fail all the same, and the next scrub finds them again.
+const DAMAGED_MAX: usize = 10_000;
+const REPORTED_MAX: usize = 1000;
+const RANGES_MAX: usize = 32;
+
+/// Where a scrub goes on. It takes the files in the order of their gfids.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct ScrubPlace {
+    pub(super) gfid: u128,
+    pub(super) offset: u64,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct ScrubRecord {
+    format: u32,
+    pub(super) running: Option<(ScrubPass, ScrubPlace)>,
+    last: Option<ScrubPass>,
+    /// Files may lack sums, so a pass is due when the running one has ended.
+    pub(super) has_gaps: bool,
+    repaired_blocks: u64,
+    repaired_ms: Option<u64>,
+    damaged: BTreeMap<Uuid, DamagedFile>,
+}
+
+fn path(root: &Path) -> PathBuf {
+    root.join(&*String::from_utf8_lossy(FOLDER)).join("scrub.json")
+}
+
+impl ScrubRecord {
+    pub(super) fn load(root: &Path) -> Self {
+        let stored = std::fs::read(path(root)).ok().and_then(|text| serde_json::from_slice::<Self>(&text).ok());
+        stored.filter(|it| it.format == FORMAT).unwrap_or_default()
+    }
+
+    pub(super) fn save(&self, root: &Path) -> std::io::Result<()> {
+        let (path, new) = (path(root), path(root).with_extension("new"));
+        if *self == Self::default() {
+            return std::fs::remove_file(&path).or_else(|error| if path.exists() { Err(error) } else { Ok(()) });
+        }
+        std::fs::write(&new, serde_json::to_vec(&Self { format: FORMAT, ..self.clone() })?)?;
+        std::fs::rename(new, path)
+    }
+
+    /// Begins a scrub, unless one runs.
+    pub(super) fn start(&mut self) {
+        if self.running.is_none_or(|(pass, _)| pass.only_sums) {
+            (self.running, self.has_gaps) = (Some(Default::default()), false);
+        }
+    }
+
+    pub(super) fn start_if_due(&mut self, settings: ScrubSettings, now_ms: u64) {
+        let pause_ms = settings.frequency.pause().as_millis() as u64;
+        if self.last.is_none_or(|last| now_ms.abs_diff(last.at_ms) >= pause_ms) {
+            self.start();
+        } else if self.running.is_none() && std::mem::take(&mut self.has_gaps) {
+            self.running = Some((ScrubPass { only_sums: true, ..ScrubPass::default() }, ScrubPlace::default()));
+        }
+    }
+
+    pub(super) fn end(&mut self, pass: ScrubPass) {
+        self.running = None;
+        self.last = if pass.only_sums { self.last } else { Some(pass) };
+    }
+
+    pub(super) const fn note_repair(&mut self, blocks: u64, now_ms: u64) {
+        (self.repaired_blocks, self.repaired_ms) = (self.repaired_blocks + blocks, Some(now_ms));
+    }
+
+    pub(super) fn is_damaged(&self, gfid: Gfid) -> bool {
+        self.damaged.contains_key(&Uuid::from_bytes(gfid.0))
+    }
+
+    /// Of the range `seen` of a file, exactly `left` is damaged now.
+    pub(super) fn note_damage(&mut self, gfid: Gfid, path: String, seen: Range<u64>, left: Vec<Range<u64>>) {
+        let gfid = Uuid::from_bytes(gfid.0);
+        let mut ranges: RangeSet<u64> = self.damaged.remove(&gfid).into_iter().flat_map(|it| it.ranges).collect();
+        ranges.remove(seen);
+        ranges.extend(left.into_iter().filter(|range| !range.is_empty()));
+        let mut ranges: Vec<_> = ranges.into_iter().collect();
+        if let Some(end) = ranges.last().filter(|_| ranges.len() > RANGES_MAX).map(|last| last.end) {
+            ranges.truncate(RANGES_MAX);
+            ranges[RANGES_MAX - 1].end = end;
+        }
+        if !ranges.is_empty() && self.damaged.len() < DAMAGED_MAX {
+            self.damaged.insert(gfid, DamagedFile { gfid, path, ranges });
+        }
+    }
+
+    pub(super) fn damaged(&self) -> Vec<DamagedFile> {
+        self.damaged.values().cloned().collect()
+    }
+
+    pub(super) fn summary(&self) -> DamageSummary {
+        let Self { repaired_blocks, repaired_ms, .. } = *self;
+        DamageSummary { repaired_blocks, repaired_ms, damaged_files: self.damaged.len() as u64 }
+    }
+
+    pub(super) fn report(&self) -> ScrubReport {
+        let damaged = self.damaged.values().take(REPORTED_MAX).cloned().collect();
+        ScrubReport { running: self.running.map(|(pass, _)| pass), last: self.last, damage: self.summary(), damaged }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gaps_are_filled_between_scrubs_and_put_none_off() {
+        let (mut record, settings) = (ScrubRecord::default(), ScrubSettings::default());
+        let mut begun = |now_ms, has_gaps| {
+            record.has_gaps = has_gaps;
+            record.start_if_due(settings, now_ms);
+            let (pass, _) = record.running?;
+            record.end(ScrubPass { at_ms: now_ms, ..pass });
+            Some(pass.only_sums)
+        };
+        let due_ms = settings.frequency.pause().as_millis() as u64;
+        assert_eq!([begun(0, true), begun(1, false), begun(2, true)], [Some(false), None, Some(true)]);
+        assert_eq!([begun(due_ms - 1, false), begun(due_ms, false)], [None, Some(false)]);
+    }
+}
