@@ -27,6 +27,7 @@ use crate::tree::inode::InodeTable;
 use crate::tree::options::{OpenError, StoreOptions};
 use crate::tree::past::Past;
 use crate::tree::resolve::is_dir;
+use crate::tree::sums::Sums;
 
 /// The inode cache gets the process's descriptors divided by this number. The rest is for connections and other files.
 const DESCRIPTORS_FOR_CACHE_SHARE: u64 = 2;
@@ -125,8 +126,9 @@ fn open_parts(root: Arc<OwnedFd>, options: StoreOptions) -> std::result::Result<
     let intents = Intents::open(Arc::clone(&root), file_system.order).map_err(failed(&options, "mortar"))?;
     let aside = Aside::open(root.as_fd()).map_err(failed(&options, "mortar/aside"))?;
     let known = IdentityTable::new(hidden_stat.st_dev, file_system.has_exact_change_times);
-    let past =
-        Past::open(Arc::clone(&root), options.volume_id, file_system.order).map_err(failed(&options, "mortar/past"))?;
+    let sums = Arc::new(Sums::new(Arc::clone(&root)));
+    let past = Past::open(Arc::clone(&root), options.volume_id, file_system.order, sums)
+        .map_err(failed(&options, "mortar/past"))?;
     let tree = Tree::new(root, file_system, options, InodeTable::new(inodes_max), known, past);
     empty_unlinked(&tree).map_err(failed(&tree.settings.get(), "unlink"))?;
     tree.settle_staged_handles().map_err(failed(&tree.settings.get(), "mortar"))?;

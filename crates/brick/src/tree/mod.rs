@@ -78,7 +78,7 @@ pub(crate) struct Tree {
     pub(crate) fds: FdTable,
     pub(crate) dir_handles: handles::DirHandleWrites,
     pub(crate) past: Past,
-    pub(crate) sums: sums::Sums,
+    pub(crate) sums: Arc<sums::Sums>,
     /// Every change holds this for reading, so that a barrier can hold it for writing. Taken before any inode's lock.
     pub(crate) barrier: Arc<RwLock<()>>,
 }
@@ -93,7 +93,7 @@ impl Tree {
         past: Past,
     ) -> Self {
         Self {
-            sums: sums::Sums::new(Arc::clone(&root)),
+            sums: Arc::clone(&past.sums),
             root,
             file_system,
             past,

@@ -75,6 +75,16 @@ fn flips() -> Result<()> {
     ensure!([counts("gfs1"), counts("gfs2")] == [Some(vec!["0", "240"]), Some(vec!["0", "160"])], "{status}");
     comes_true(&lab, "mortar status | grep 'has repaired 240 damaged blocks'")?;
 
+    // A snapshot saves blocks that have rotted, and keeps a removed file with such blocks.
+    let print = afresh(&lab, "gfs1", "cat large2 large4 | sha1sum")?;
+    gfs1.ok("gluster snapshot create s imap0 no-timestamp && gluster snapshot activate s")?;
+    flip(&lab, "gfs1", 5000, "large2 large4")?;
+    flip(&lab, "gfs2", 9000, "large2 large4")?;
+    afresh(&lab, "gfs1", "echo new >large2 && rm large4")?;
+    let read = "mkdir -p /mnt/s && mount -t glusterfs gfs1:/snaps/s/imap0 /mnt/s && cat /mnt/s/large{2,4} | sha1sum && umount /mnt/s";
+    ensure!(gfs1.ok(read)? == print, "the snapshot has wrong bytes");
+    gfs1.ok("gluster --mode=script snapshot delete s")?;
+
     // A heal's source has rotted, and the brick that was away has that block.
     gfs2.kill_all();
     afresh(&lab, "gfs1", "echo more >>large1 && sync large1")?;
@@ -86,17 +96,6 @@ fn flips() -> Result<()> {
     cluster::healed(&lab, PATIENCE)?;
     cluster::bricks_are_identical(&lab)?;
     ensure!(afresh(&lab, "kolab", "sha1sum large1")? == print);
-
-    // A snapshot saves a block that has rotted.
-    let print = afresh(&lab, "gfs1", "sha1sum <large2")?;
-    gfs1.ok("gluster snapshot create s imap0 no-timestamp && gluster snapshot activate s")?;
-    flip(&lab, "gfs1", 5000, "large2")?;
-    flip(&lab, "gfs2", 9000, "large2")?;
-    afresh(&lab, "gfs1", "echo new >large2")?;
-    let read =
-        "mkdir -p /mnt/s && mount -t glusterfs gfs1:/snaps/s/imap0 /mnt/s && sha1sum </mnt/s/large2 && umount /mnt/s";
-    ensure!(gfs1.ok(read)? == print, "the snapshot has wrong bytes");
-    gfs1.ok("gluster --mode=script snapshot delete s")?;
 
     ["gfs1", "gfs2"].into_iter().try_for_each(|host| flip(&lab, host, 5000, "large3"))?;
     scrub(&lab)?;

@@ -23,9 +23,8 @@ use mortar_logic::snapshot::diff::escaped;
 use mortar_sys::at::OpenFlags;
 use mortar_sys::clock::now_ms;
 use mortar_sys::{Loc, Result, file};
-use mortar_types::fop::{Discard, Ftruncate, Rchecksum, Read, ReadReply, Truncate, Zerofill};
+use mortar_types::fop::{Rchecksum, Read, ReadReply};
 use mortar_types::keys::{DAMAGED, UNCHECKED, XATTR_AFR_DIRTY};
-use mortar_types::open_flags::O_TRUNC;
 use mortar_types::{Dict, Errno, Failure, Gfid, Outcome, Reply, Request, Value};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -36,7 +35,6 @@ use record::ScrubRecord;
 use super::Store;
 use super::brick::StoreParts;
 use crate::tree::open_files::open_place;
-use crate::tree::past::SAVED_BLOCK_BYTES;
 use crate::tree::resolve::is_regular;
 use crate::tree::sums::{BLOCK_BYTES, Damage, OtherCopy, ROW_BYTES, ReadFrom, SummedFile, parts};
 
@@ -81,23 +79,6 @@ fn read_range(request: &Request) -> Option<(Gfid, Range<u64>)> {
         | Request::Rchecksum(Rchecksum { gfid, offset, len: size, .. }) => Some((gfid, span(offset, size))),
         _ => None,
     }
-}
-
-/// The contents that a request replaces.
-fn replaced_range(request: &Request) -> Option<(Gfid, Range<u64>)> {
-    use Request as R;
-    Some(match request {
-        R::Write(write) => (write.gfid, span(write.offset, write.data.len() as u64)),
-        R::CopyFileRange(copy) => (copy.gfid_out, span(copy.offset_out, copy.size)),
-        R::Open(open) if open.flags & O_TRUNC != 0 => (open.gfid, 0..u64::MAX),
-        R::Truncate(Truncate { gfid, offset, .. }) | R::Ftruncate(Ftruncate { gfid, offset, .. }) => {
-            (*gfid, *offset..u64::MAX)
-        }
-        R::Discard(Discard { gfid, offset, size, .. }) | R::Zerofill(Zerofill { gfid, offset, size, .. }) => {
-            (*gfid, span(*offset, *size))
-        }
-        _ => return None,
-    })
 }
 
 fn damaged() -> Failure {
@@ -155,22 +136,13 @@ impl StoreParts {
         request: Request,
         perform: impl Fn(Request) -> F,
     ) -> Outcome<Reply> {
-        if let Some((gfid, range)) = replaced_range(&request) {
+        if matches!(request, Request::Read(_) | Request::Write(_) | Request::Put(_)) {
             self.repairs.requests.fetch_add(1, Ordering::Relaxed);
-            if let Request::CopyFileRange(copy) = &request {
-                Box::pin(self.repair(copy.gfid_in, span(copy.offset_in, copy.size), ReadFrom::Cache)).await?;
-            }
-            if self.tree.saver().may_copy(gfid, &range) {
-                let end = range.end.checked_next_multiple_of(SAVED_BLOCK_BYTES).unwrap_or(u64::MAX);
-                // What is damaged for good must still be overwritten.
-                drop(
-                    Box::pin(self.repair(gfid, range.start - range.start % SAVED_BLOCK_BYTES..end, ReadFrom::Cache))
-                        .await,
-                );
-            }
+        }
+        if let Request::CopyFileRange(copy) = &request {
+            Box::pin(self.repair(copy.gfid_in, span(copy.offset_in, copy.size), ReadFrom::Cache)).await?;
         }
         let Some((gfid, range)) = read_range(&request) else { return perform(request).await };
-        self.repairs.requests.fetch_add(1, Ordering::Relaxed);
         match perform(request.clone()).await {
             Err(failure) if failure.errno == Errno::EIO => Box::pin(self.repair(gfid, range, ReadFrom::Cache)).await?,
             outcome => return outcome,

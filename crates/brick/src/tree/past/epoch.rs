@@ -23,6 +23,7 @@ use super::record::InodeRecord;
 use super::{unless_missing, unless_there};
 use crate::tree::handle_path::{gfid_text, parse_gfid};
 use crate::tree::resolve::{is_regular, is_symlink};
+use crate::tree::sums::{NewContents, SummedFile, Sums};
 
 /// The text of a symbolic link that stands for no inode.
 const NOTHING: &[u8] = b"-";
@@ -86,24 +87,25 @@ pub(super) struct Epoch {
     changes: AtomicU64,
     /// Nothing reads it before the file system is synced, so its records need no sync of their own.
     is_incoming: bool,
+    sums: Arc<Sums>,
 }
 
 impl Epoch {
-    pub(super) fn new(number: u64, folder: OwnedFd, order: Order) -> Self {
+    pub(super) fn new(number: u64, folder: OwnedFd, order: Order, sums: Arc<Sums>) -> Self {
         let (recorded, is_listed, maps, changes) = Default::default();
-        Self { number, folder, order, recorded, is_listed, maps, changes, is_incoming: false }
+        Self { number, folder, order, recorded, is_listed, maps, changes, is_incoming: false, sums }
     }
 
     /// In an empty folder.
-    pub(super) fn make(number: u64, folder: OwnedFd, order: Order) -> Result<Self> {
+    pub(super) fn make(number: u64, folder: OwnedFd, order: Order, sums: Arc<Sums>) -> Result<Self> {
         RecordKind::ALL.iter().try_for_each(|kind| at::mkdir(folder.as_fd(), kind.folder(), 0o700))?;
-        let epoch = Self::new(number, folder, order);
+        let epoch = Self::new(number, folder, order, sums);
         epoch.settle(b".").map(|()| epoch)
     }
 
     /// In an empty folder, for a heal.
-    pub(super) fn incoming(number: u64, folder: OwnedFd) -> Result<Self> {
-        Ok(Self { is_incoming: true, ..Self::make(number, folder, Order::Kept)? })
+    pub(super) fn incoming(number: u64, folder: OwnedFd, sums: Arc<Sums>) -> Result<Self> {
+        Ok(Self { is_incoming: true, ..Self::make(number, folder, Order::Kept, sums)? })
     }
 
     pub(super) const fn is_incoming(&self) -> bool {
@@ -191,11 +193,28 @@ impl Epoch {
         unless_missing(at::rename(self.fd(), &path, to.fd(), &path))?.map_or(Ok(()), |()| to.note(kind, gfid))
     }
 
+    fn drop_sums(&self, kind: RecordKind, gfid: Gfid) {
+        match kind {
+            RecordKind::End => self.sums.end_file(gfid, Loc::At(self.fd(), &kind.path(gfid))),
+            RecordKind::Ranges => self.sums.end_file(gfid, Loc::At(self.fd(), &kind.path_in(gfid, DATA))),
+            RecordKind::Inode | RecordKind::Names => {}
+        }
+    }
+
+    /// The step before the epoch's folder is removed with all that is in it.
+    pub(super) fn drop_all_sums(&self) -> Result<()> {
+        for kind in [RecordKind::End, RecordKind::Ranges].into_iter().filter(|_| self.sums.is_on()) {
+            self.gfids_of(kind)?.into_iter().for_each(|gfid| self.drop_sums(kind, gfid));
+        }
+        Ok(())
+    }
+
     /// Removes the inode's records of one kind.
     pub(super) fn drop_records(&self, kind: RecordKind, gfid: Gfid) -> Result<()> {
         let path = kind.path(gfid);
         self.maps.lock().remove(&gfid);
         self.changes.fetch_add(1, Ordering::Relaxed);
+        self.drop_sums(kind, gfid);
         let removed = match kind {
             RecordKind::Inode | RecordKind::End => at::unlink(self.fd(), &path),
             RecordKind::Names | RecordKind::Ranges => {
@@ -270,8 +289,10 @@ impl Epoch {
     /// Makes the file of an inode that leaves the brick in an incoming epoch, for the caller to fill.
     pub(super) fn end_with_new_file(&self, gfid: Gfid, size: u64) -> Result<OwnedFd> {
         debug_assert!(self.is_incoming, "no reader may see the file before it is filled");
-        let new = at::open(self.fd(), &RecordKind::End.path(gfid), OpenFlags::WRONLY | OpenFlags::CREATE, 0o600)?;
-        file::truncate(new.as_fd(), size).map(|()| new)
+        let new = at::open(self.fd(), &RecordKind::End.path(gfid), OpenFlags::RDWR | OpenFlags::CREATE, 0o600)?;
+        let file = SummedFile { gfid, fd: new.as_fd() };
+        self.sums.begin_file(gfid, Loc::Fd(file.fd))?;
+        self.sums.change_saved(file, (0..size, NewContents::Zeros), || file::truncate(file.fd, size)).map(|()| new)
     }
 
     /// Says that the records have all there is of the inode.
@@ -377,7 +398,10 @@ impl Epoch {
 
     /// Copies ranges from the same offsets of a file.
     pub(super) fn save_ranges(&self, gfid: Gfid, from: BorrowedFd<'_>, new: &[Range<u64>]) -> Result<()> {
-        self.fill_ranges(gfid, new, |data, range| copy(from, data, range.clone()))
+        let from = SummedFile { gfid, fd: from };
+        self.fill_ranges(gfid, new, |to, range| {
+            self.sums.carry((from, to), range, || copy(from.fd, to.fd, range.clone()))
+        })
     }
 
     /// Has `fill` write each range into [`Self::data`]. The data is on the disk before the map names it.
@@ -385,7 +409,7 @@ impl Epoch {
         &self,
         gfid: Gfid,
         new: &[Range<u64>],
-        fill: impl Fn(BorrowedFd<'_>, &Range<u64>) -> Result<()>,
+        fill: impl Fn(SummedFile<'_>, &Range<u64>) -> Result<()>,
     ) -> Result<()> {
         self.changes.fetch_add(1, Ordering::Relaxed);
         let (mut ranges, folder) = (self.ranges(gfid)?, RecordKind::Ranges.path(gfid));
@@ -398,11 +422,13 @@ impl Epoch {
         }
         let (data, map) = (open(DATA)?, open(MAP)?);
         if ranges.is_empty() {
+            self.sums.begin_file(gfid, Loc::Fd(data.as_fd()))?;
             self.settle(&folder)?;
         }
-        let copied = new.iter().try_for_each(|range| fill(data.as_fd(), range));
+        let file = SummedFile { gfid, fd: data.as_fd() };
+        let copied = new.iter().try_for_each(|range| fill(file, range));
         // A truncation that fails would otherwise leave the disk full.
-        copied.inspect_err(|_| new.iter().for_each(|range| punch(data.as_fd(), range)))?;
+        copied.inspect_err(|_| new.iter().for_each(|range| self.punch(file, range)))?;
         self.sync_data(data.as_fd())?;
         self.maps.lock().remove(&gfid);
         let entries: Vec<u8> = new.iter().flat_map(|it| [it.start, it.end]).flat_map(u64::to_be_bytes).collect();
@@ -413,11 +439,19 @@ impl Epoch {
         self.remember(gfid, ranges);
         Ok(())
     }
-}
 
-/// Frees a range of [`Epoch::data`] that no reader gets to any more. A file system that cannot frees it with the file.
-pub(super) fn punch(data: BorrowedFd<'_>, range: &Range<u64>) {
-    let _ = file::fallocate(data, AllocFlags::KEEP_SIZE | AllocFlags::PUNCH_HOLE, range.start, range.end - range.start);
+    /// Writes into [`Self::data`], or into the result of [`Self::end_with_new_file`].
+    pub(super) fn write(&self, to: SummedFile<'_>, offset: u64, bytes: &[u8]) -> Result<()> {
+        let new = (offset..offset + bytes.len() as u64, NewContents::Bytes(bytes));
+        self.sums.change_saved(to, new, || write_all(to.fd, offset, bytes))
+    }
+
+    /// Frees a range of [`Self::data`] that no reader gets to any more. A file system that cannot frees it with the file.
+    pub(super) fn punch(&self, data: SummedFile<'_>, range: &Range<u64>) {
+        let flags = AllocFlags::KEEP_SIZE | AllocFlags::PUNCH_HOLE;
+        let punch = || file::fallocate(data.fd, flags, range.start, range.end - range.start);
+        let _ = self.sums.change_saved(data, (range.clone(), NewContents::Zeros), punch);
+    }
 }
 
 /// Leaves out holes. XFS and btrfs share the blocks.
@@ -440,6 +474,6 @@ fn copy(from: BorrowedFd<'_>, to: BorrowedFd<'_>, Range { mut start, end }: Rang
     Ok(())
 }
 
-pub(super) fn write_all(to: BorrowedFd<'_>, offset: u64, bytes: &[u8]) -> Result<()> {
+fn write_all(to: BorrowedFd<'_>, offset: u64, bytes: &[u8]) -> Result<()> {
     if file::write_at(to, offset, bytes)? < bytes.len() { Err(Errno::ENOSPC) } else { Ok(()) }
 }

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::AsFd;
+use std::sync::Arc;
 
 use mortar_logic::snapshot::past::{Extent, InodeSpan, PastQuestion, decode};
 use mortar_sys::{Result, at, file};
@@ -14,12 +15,13 @@ use mortar_types::{Errno, Gfid};
 use rangemap::RangeSet;
 use serde::de::DeserializeOwned;
 
-use super::epoch::{Epoch, Former, RecordKind, write_all};
+use super::epoch::{Epoch, Former, RecordKind};
 use super::reading::Moment;
 use super::record::InodeRecord;
 use super::telling::Teller;
 use super::{INCOMING, remove_folder};
 use crate::tree::Tree;
+use crate::tree::sums::SummedFile;
 
 /// The heal ends when less than this part of the disk is free, because applications need the rest.
 const FREE_PART_MIN: u64 = 50;
@@ -39,7 +41,7 @@ pub(crate) fn heal(tree: &Tree, number: u64, until: u64, source: Asking<'_>) -> 
     remove_folder(&brick, INCOMING)?;
     at::mkdir(tree.root_fd(), INCOMING, 0o700)?;
     let mut fill = || {
-        let incoming = Epoch::incoming(number, at::open_dir(tree.root_fd(), INCOMING)?)?;
+        let incoming = Epoch::incoming(number, at::open_dir(tree.root_fd(), INCOMING)?, Arc::clone(&past.sums))?;
         Healing { incoming: &incoming, earlier, later, until, source: PastSource(source) }.copy_all()?;
         file::sync_file_system(tree.root_fd())?;
         past.insert(number, &around)
@@ -191,7 +193,9 @@ impl RecordWriter<'_> {
         match needed {
             Needed::Whole if record.is_regular() && epoch.is_incoming() => {
                 let new = self.locked(|| epoch.end_with_new_file(gfid, record.size))?;
-                source.read(gfid, whole, |part, extent| self.locked(|| write(new.as_fd(), &extent, &part)))?;
+                source.read(gfid, whole, |part, extent| {
+                    self.locked(|| write(epoch, SummedFile { gfid, fd: new.as_fd() }, &extent, &part))
+                })?;
                 return Ok(below);
             }
             Needed::Whole if record.is_regular() => self.save_ranges(&[whole], source)?,
@@ -234,18 +238,19 @@ impl RecordWriter<'_> {
         drop(known);
         let save = |part: Range<u64>, extent: Extent| {
             let new: Vec<_> = epoch.ranges(gfid)?.gaps(&part).collect();
-            epoch.fill_ranges(gfid, &new, |data, range| write(data, &extent, range))
+            epoch.fill_ranges(gfid, &new, |data, range| write(epoch, data, &extent, range))
         };
         gaps.into_iter().try_for_each(|gap| source.read(gfid, gap, |part, extent| self.locked(|| save(part, extent))))
     }
 }
 
 /// Writes what an extent has of a range, and leaves blocks of zeros as holes.
-fn write(to: BorrowedFd<'_>, extent: &Extent, range: &Range<u64>) -> Result<()> {
+fn write(epoch: &Epoch, to: SummedFile<'_>, extent: &Extent, range: &Range<u64>) -> Result<()> {
     const BLOCK_BYTES: usize = 64 << 10;
     let index = |offset: u64| offset.saturating_sub(extent.offset) as usize;
     let blocks = extent.bytes[index(range.start)..index(range.end)].chunks(BLOCK_BYTES);
     let mut placed = (range.start.max(extent.offset)..).step_by(BLOCK_BYTES).zip(blocks);
-    placed
-        .try_for_each(|(at, block)| if block.iter().all(|byte| *byte == 0) { Ok(()) } else { write_all(to, at, block) })
+    placed.try_for_each(
+        |(at, block)| if block.iter().all(|byte| *byte == 0) { Ok(()) } else { epoch.write(to, at, block) },
+    )
 }

@@ -10,8 +10,9 @@ use mortar_sys::Result;
 use mortar_types::Gfid;
 
 use super::Standing;
-use super::epoch::{Epoch, RecordKind, punch};
+use super::epoch::{Epoch, RecordKind};
 use crate::tree::Tree;
+use crate::tree::sums::SummedFile;
 
 /// Saved ranges move in pieces of this size, so that a nearly full disk has room for them.
 const PIECE_BYTES: u64 = 8 << 20;
@@ -71,6 +72,7 @@ fn merge_epoch(tree: &Tree, deleted: &Epoch, earlier: Option<&Epoch>) -> Result<
         }
         outcome?;
     }
+    deleted.drop_all_sums()?;
     tree.past.remove(deleted.number, &tree.settings.get().root)
 }
 
@@ -106,8 +108,9 @@ fn merge_ranges(gfid: Gfid, deleted: &Epoch, earlier: &Epoch, size: u64) -> Resu
     if ranges.is_empty() {
         return Ok(());
     }
-    let data = deleted.data(gfid)?;
-    known.iter().for_each(|range| punch(data.as_fd(), range));
+    let opened = deleted.data(gfid)?;
+    let data = SummedFile { gfid, fd: opened.as_fd() };
+    known.iter().for_each(|range| deleted.punch(data, range));
     let needed = ranges.iter().map(|range| range.start..range.end.min(size)).filter(|range| !range.is_empty());
     let gaps: Vec<_> = needed.flat_map(|range| known.gaps(&range).collect::<Vec<_>>()).collect();
     let mut pieces = gaps
@@ -120,8 +123,8 @@ fn merge_ranges(gfid: Gfid, deleted: &Epoch, earlier: &Epoch, size: u64) -> Resu
             bytes += piece.end - piece.start;
             batch.push(piece);
         }
-        earlier.save_ranges(gfid, data.as_fd(), &batch)?;
-        batch.iter().for_each(|piece| punch(data.as_fd(), piece));
+        earlier.save_ranges(gfid, data.fd, &batch)?;
+        batch.iter().for_each(|piece| deleted.punch(data, piece));
     }
     Ok(())
 }

@@ -42,13 +42,15 @@ use mortar_sys::{Result, at, dirents, file};
 use mortar_types::{Errno, Gfid};
 use parking_lot::Mutex;
 
+use crate::tree::sums::Sums;
 use epoch::Epoch;
+
 pub(crate) use healing::heal;
 pub(crate) use links::LinkFinder;
 pub(crate) use merging::merge_deleted;
 pub(crate) use reading::Moment;
 pub(crate) use record::{InodeRecord, is_saved_xattr};
-pub(crate) use saving::{SAVED_BLOCK_BYTES, Saved};
+pub(crate) use saving::Saved;
 pub(crate) use space::{measure, measured_bytes};
 pub(crate) use telling::Teller;
 
@@ -107,11 +109,12 @@ pub(crate) struct Past {
     changing: Mutex<()>,
     is_merging: AtomicBool,
     space: space::SpaceBook,
+    pub(super) sums: Arc<Sums>,
 }
 
 impl Past {
     /// The past of an earlier volume is discarded. EPROTO: a newer program has written it.
-    pub(crate) fn open(root: Arc<OwnedFd>, volume: Gfid, order: Order) -> Result<Self> {
+    pub(crate) fn open(root: Arc<OwnedFd>, volume: Gfid, order: Order, sums: Arc<Sums>) -> Result<Self> {
         let mut chain = Chain::default();
         match unless_missing(at::readlink(root.as_fd(), LABEL))? {
             None => {}
@@ -121,7 +124,7 @@ impl Past {
                     let text = String::from_utf8_lossy(&name);
                     let Ok(number) = text.trim_end_matches(HELD).parse() else { continue };
                     let standing = if text.ends_with(HELD) { Standing::Held } else { Standing::Deleted };
-                    let epoch = Epoch::new(number, at::open_dir(folder.as_fd(), &name)?, order);
+                    let epoch = Epoch::new(number, at::open_dir(folder.as_fd(), &name)?, order, Arc::clone(&sums));
                     chain.epochs.push((Arc::new(epoch), standing));
                 }
                 chain.epochs.sort_by_key(|(epoch, _)| epoch.number);
@@ -134,7 +137,7 @@ impl Past {
             Some(_) => return Err(Errno::EPROTO),
         }
         let (changing, is_merging, space) = Default::default();
-        Ok(Self { root, volume, order, chain: ArcSwap::from_pointee(chain), changing, is_merging, space })
+        Ok(Self { root, volume, order, chain: ArcSwap::from_pointee(chain), changing, is_merging, space, sums })
     }
 
     /// Whether changes must be saved.
@@ -163,7 +166,7 @@ impl Past {
         unless_there(at::symlink(&label(self.volume), root, LABEL))?;
         let folder = path(number, Standing::Begun);
         at::mkdir(root, &folder, 0o700)?;
-        let epoch = Epoch::make(number, at::open_dir(root, &folder)?, self.order)?;
+        let epoch = Epoch::make(number, at::open_dir(root, &folder)?, self.order, Arc::clone(&self.sums))?;
         if self.order != Order::Kept {
             file::fsync(at::open_dir(root, FOLDER)?.as_fd())?;
         }
@@ -219,7 +222,7 @@ impl Past {
         if now.is_none_or(|now| numbers(&now) != numbers(around)) {
             return Err(Errno::EAGAIN);
         }
-        let epoch = Arc::new(Epoch::new(number, at::open_dir(root, INCOMING)?, self.order));
+        let epoch = Arc::new(Epoch::new(number, at::open_dir(root, INCOMING)?, self.order, Arc::clone(&self.sums)));
         at::rename(root, INCOMING, root, &path(number, Standing::Held))?;
         let place = chain.epochs.partition_point(|(epoch, _)| epoch.number < number);
         chain.epochs.insert(place, (epoch, Standing::Held));

@@ -119,7 +119,10 @@ impl Moment<'_> {
             // Returns whether the file has all of the range.
             let mut fill = |fd: BorrowedFd<'_>, range: Range<u64>| {
                 let read = || file::read_at(fd, range.start, (range.end - range.start) as usize);
-                let part = self.tree.sums.checked(SummedFile { gfid, fd }, range.start, read)?;
+                let part = self.tree.sums.checked(SummedFile { gfid, fd }, range.start, read);
+                let part = part.inspect_err(
+                    |errno| tracing::warn!(%gfid, self.number, ?range, %errno, "a snapshot's file is damaged"),
+                )?;
                 bytes[(range.start - wanted.start) as usize..][..part.len()].copy_from_slice(&part);
                 Ok::<_, Errno>(part.len() as u64 == range.end - range.start)
             };

@@ -18,7 +18,7 @@ use crate::tree::open_files::open_place;
 use crate::tree::resolve::{Node, Parent, gfid_of, is_dir, is_regular};
 
 /// Contents are saved in blocks of this size.
-pub(crate) const SAVED_BLOCK_BYTES: u64 = 64 << 10;
+const BLOCK_BYTES: u64 = 64 << 10;
 
 /// A directory cannot be opened by its handle while it, or one above it, is renamed.
 const FIND_TRIES: u32 = 20;
@@ -214,26 +214,28 @@ impl Saver<'_> {
 
     /// Removes the last link of an inode, which is below `.glusterfs`. A file that a snapshot has moves into the past.
     pub(crate) fn free(self, inode: &Inode, dir: BorrowedFd<'_>, path: &[u8]) -> Result<()> {
-        self.tree.sums.end_file(inode.gfid, Loc::At(dir, path));
+        let unlink = || {
+            self.tree.sums.end_file(inode.gfid, Loc::At(dir, path));
+            at::unlink(dir, path)
+        };
         let free = |epoch: &Epoch, saved: &mut Saved| {
             if saved.open_size().is_some() && is_regular(&at::stat(dir, path)?) {
                 saved.epoch = 0;
                 return epoch.end_with_file(inode.gfid, dir, path);
             }
-            at::unlink(dir, path)?;
+            unlink()?;
             if saved.size.is_none() && epoch.forget_unborn(inode.gfid) {
                 saved.epoch = 0;
             }
             Ok(())
         };
-        self.with((inode, None), free)?.map_or_else(|| at::unlink(dir, path), Ok)
+        self.with((inode, None), free)?.map_or_else(unlink, Ok)
     }
 }
 
 /// The blocks around a range that the epoch lacks. Bytes beyond the saved size are in no snapshot, or saved earlier.
 fn unsaved(epoch: &Epoch, gfid: Gfid, saved: Saved, range: &Range<u64>) -> Result<Vec<Range<u64>>> {
     let Some(size) = saved.open_size().filter(|size| range.start < range.end.min(*size)) else { return Ok(Vec::new()) };
-    let blocks = range.start - range.start % SAVED_BLOCK_BYTES
-        ..range.end.min(size).next_multiple_of(SAVED_BLOCK_BYTES).min(size);
+    let blocks = range.start - range.start % BLOCK_BYTES..range.end.min(size).next_multiple_of(BLOCK_BYTES).min(size);
     Ok(epoch.ranges(gfid)?.gaps(&blocks).collect())
 }

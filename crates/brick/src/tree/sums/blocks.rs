@@ -1,6 +1,7 @@
 //! The sums of one file's blocks, and how a change moves them. No I/O: stored rows and old bytes are handed in.
 
 use std::borrow::Cow;
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -202,6 +203,38 @@ impl FileSums {
         Ok(())
     }
 
+    /// The sums that a part of one row would have in a file of zeros. Damage in its blocks shows in them. `read` gives these
+    /// blocks, and is called only where the part ends within one, or has no sums.
+    pub(super) fn of_part(
+        &self,
+        part: Range<u64>,
+        read: impl Fn() -> Option<Vec<u8>>,
+        stored: StoredRows<'_>,
+    ) -> Result<Option<Row>> {
+        let (row, start) = (self.row(part.start / ROW_BYTES, stored)?, part.start - part.start % BLOCK_BYTES);
+        let bytes = LazyCell::new(read);
+        let of_block = |(block, part): (u64, Range<u64>)| {
+            let known = *row.get((block % ROW_BLOCKS) as usize).unwrap_or(&0);
+            let covered = block * BLOCK_BYTES..self.reach.until.clamp(block * BLOCK_BYTES, (block + 1) * BLOCK_BYTES);
+            if part == covered {
+                return Some(known);
+            }
+            let of = |range: &Range<u64>| Some(sum(range.start % BLOCK_BYTES, within(bytes.as_ref()?, start, range)));
+            Some(known ^ of(&covered)? ^ of(&part)?)
+        };
+        Ok(parts(part, BLOCK_BYTES).map(of_block).collect())
+    }
+
+    /// As [`Self::add`], with the result of [`Self::of_part`].
+    pub(super) fn add_part(&mut self, offset: u64, sums: &[u32], stored: StoredRows<'_>) -> Result<()> {
+        let first = offset / BLOCK_BYTES;
+        let blocks = first..(first + sums.len() as u64).min(self.reach.until.div_ceil(BLOCK_BYTES));
+        if !blocks.is_empty() {
+            self.slots(blocks, stored)?.iter_mut().zip(sums).for_each(|(slot, sum)| *slot ^= sum);
+        }
+        Ok(())
+    }
+
     /// Has the sums end at `until`, in a file of this size. What they did not cover counts as zeros.
     pub(super) fn extend(&mut self, until: u64, size: u64) {
         self.reach = Reach { until, is_end: until == size && until > 0 };
@@ -313,6 +346,24 @@ mod tests {
                 prop_assert!(!sums.has_wrong_size(file.len() as u64));
                 prop_assert_eq!(sums.unfit(0..u64::MAX, &file, &stored).unwrap(), []);
             }
+        }
+    }
+
+    #[test]
+    fn a_copied_part_keeps_the_sums_of_the_right_bytes() {
+        let (mut sums, mut file, stored) = (FileSums::default(), Vec::new(), &|_| Ok(Row::new()));
+        change(&mut sums, &mut file, 0..14_000, (&[7; 14_000], 14_000), stored);
+        sums.cut(13_000, stored).unwrap();
+        for part in [0..14_000, 4096..9000, 100..8192] {
+            let (mut copy, mut copied) = (FileSums::default(), vec![0; part.start as usize]);
+            copied.resize(part.end as usize, 7);
+            file[5000] ^= 1;
+            let read = || Some(file[(part.start / BLOCK_BYTES * BLOCK_BYTES) as usize..].to_vec());
+            let carried = sums.of_part(part.clone(), read, stored).unwrap().unwrap();
+            file[5000] ^= 1;
+            copy.extend(part.end, part.end);
+            copy.add_part(part.start, &carried, stored).unwrap();
+            assert_eq!(copy.unfit(0..16_384, &copied, stored).unwrap(), []);
         }
     }
 

@@ -66,12 +66,12 @@ pub(crate) struct OtherCopy {
     pub(crate) is_vouched: bool,
 }
 
-const fn widened(range: &Range<u64>) -> Range<u64> {
+pub(super) const fn widened(range: &Range<u64>) -> Range<u64> {
     range.start - range.start % BLOCK_BYTES..range.end.next_multiple_of(BLOCK_BYTES)
 }
 
 /// Holes are not read.
-fn read(fd: BorrowedFd<'_>, range: &Range<u64>, from: ReadFrom) -> Result<Vec<u8>> {
+pub(super) fn read(fd: BorrowedFd<'_>, range: &Range<u64>, from: ReadFrom) -> Result<Vec<u8>> {
     let length = (range.end - range.start) as usize;
     if file::seek_data(fd, range.start).map_or_else(|errno| errno == Errno::ENXIO, |data| data >= range.end) {
         return Ok(Vec::new());

@@ -6,6 +6,7 @@
 //! overwrites   the files whose stored sums a crash would leave outdated
 //! ledger       those three together, for all files
 //! checks       compares contents with their sums
+//! carrying     sums of what snapshots have saved
 //! ```
 //!
 //! This file turns the ledger on and off, and has the steps around a change.
@@ -17,6 +18,7 @@
 //! * No other lock is taken under that of a file's sums.
 
 mod blocks;
+mod carrying;
 mod checks;
 mod ledger;
 mod overwrites;
@@ -219,7 +221,7 @@ impl Sums {
         self.go_without()
     }
 
-    /// The step before an inode leaves the tree.
+    /// The step before an inode loses its last link.
     pub(crate) fn end_file(&self, gfid: Gfid, loc: Loc<'_>) {
         // The removal will fail too, and say why.
         let _ = self.drop_file(gfid, loc, |_, _, _| Ok(()));

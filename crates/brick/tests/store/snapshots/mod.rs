@@ -70,7 +70,10 @@ impl Album {
     fn options(&self, root: &Path) -> StoreOptions {
         let kept = self.pictures.keys().map(|it| (*it, true)).collect();
         let snapshots = SnapshotTerms { last: self.last, kept, is_closed: false };
-        StoreOptions { snapshots, landfill_purge_interval: Some(Duration::from_secs(1)), ..options(root) }
+        // With checksums, every read of a view also shows that they have followed the records.
+        let (sums, landfill_purge_interval) =
+            (Some(mortar_brick::store::SumsOptions::default()), Some(Duration::from_secs(1)));
+        StoreOptions { snapshots, sums, landfill_purge_interval, ..options(root) }
     }
 
     fn take(&mut self, brick: &Brick) {
@@ -258,6 +261,30 @@ fn snapshots_survive_power_cuts() {
             album.options(root)
         });
         album.check(&brick);
+    }
+}
+
+#[test]
+fn damage_stays_visible_when_it_is_saved_and_merged() {
+    use std::os::unix::fs::FileExt as _;
+    let (Some(brick), mut album) = (Brick::new(), Album::default()) else { return };
+    brick.store.reconfigure(album.options(brick.root()));
+    let [changed, removed] = ["changed", "removed"].map(|name| brick.create(Gfid::ROOT, name, &[7; 100_000]).unwrap());
+    album.take(&brick);
+    brick.write(changed, Fd::ANONYMOUS, 70_000, b"saved by the first").unwrap();
+    album.take(&brick);
+    for gfid in [changed, removed] {
+        std::fs::File::options().write(true).open(brick.handle(gfid)).unwrap().write_all_at(&[6], 5000).unwrap();
+    }
+    brick.write(changed, Fd::ANONYMOUS, 0, &[8; 8192]).unwrap();
+    brick.unlink(Gfid::ROOT, "removed").unwrap();
+    album.delete(&brick, 2);
+    album.await_merges(&brick);
+    let view = brick.store.view(1, ViewRights::default()).unwrap();
+    for (gfid, offset) in [changed, removed].into_iter().flat_map(|gfid| [0, 4096, 8192].map(|at| (gfid, at))) {
+        let read = mortar_types::fop::Read { gfid, fd: Fd::ANONYMOUS, offset, size: 4096, flags: 0, xdata: None };
+        let found = brick.runtime.block_on(view.fop(&brick.ctx(), read)).map(|it| it.data).map_err(|it| it.errno);
+        assert_eq!(found, if offset == 4096 { Err(Errno::EIO) } else { Ok(vec![7; 4096].into()) });
     }
 }
 
