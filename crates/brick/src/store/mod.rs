@@ -138,7 +138,8 @@ impl Store {
         let (held, brick) = (Arc::clone(&self.brick.tree.barrier).write_owned().await, Arc::clone(&self.brick));
         let resting = tokio::task::spawn_blocking(move || {
             brick.change_list.forget_older_than(Duration::ZERO);
-            brick.intents.rest().and_then(|()| brick.rest_sums()).map(|()| AtRest { _held: held })
+            brick.rest_sums();
+            brick.intents.rest().map(|()| AtRest { _held: held })
         });
         resting.await.unwrap_or(Err(Errno::EIO))
     }

@@ -36,7 +36,7 @@ impl Attributes<'_> {
 
     /// As [`Self::iatt`], from attributes just read.
     pub(crate) fn iatt_from(&self, inode: &Inode, loc: Loc<'_>, stat: &Stat) -> Iatt {
-        let mut iatt = backend_iatt(inode.gfid, stat);
+        let mut iatt = self.sized_iatt(inode.gfid, stat);
         if let Some(times) = self.mdata(inode, loc) {
             apply(&mut iatt, &times);
         }
@@ -45,11 +45,16 @@ impl Attributes<'_> {
 
     /// As [`Self::iatt_from`], for an inode whose kept times are at hand.
     pub(crate) fn iatt_with(&self, gfid: Gfid, times: Option<&Mdata>, stat: &Stat) -> Iatt {
-        let mut iatt = backend_iatt(gfid, stat);
+        let mut iatt = self.sized_iatt(gfid, stat);
         if let Some(times) = times.filter(|_| self.tree.settings.get().ctime) {
             apply(&mut iatt, times);
         }
         iatt
+    }
+
+    /// The file system's attributes, with the size that the checksums know.
+    pub(crate) fn sized_iatt(&self, gfid: Gfid, stat: &Stat) -> Iatt {
+        Iatt { size: self.tree.sums.right_size(gfid, stat), ..backend_iatt(gfid, stat) }
     }
 
     /// The times in `trusted.glusterfs.mdata`. `None` if the inode has none or `features.ctime` is off: the backend's

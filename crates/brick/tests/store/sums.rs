@@ -9,7 +9,7 @@ use mortar_api::bitrot::ScrubReport;
 use mortar_brick::store::{BrickDialer, Store, StoreOptions, SumsOptions};
 use mortar_testkit::loop_disk::LoopDisk;
 use mortar_types::fop::{CopyFileRange, Discard, Fallocate, Rchecksum, Truncate, Zerofill};
-use mortar_types::open_flags::{O_RDWR, O_TRUNC, O_WRONLY};
+use mortar_types::open_flags::{O_APPEND, O_RDWR, O_TRUNC, O_WRONLY};
 use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Outcome, Reply, Request, Value, keys};
 
 use crate::intents::{Random, unused_on};
@@ -150,11 +150,22 @@ fn every_way_to_contents_gets_the_right_bytes() {
 
 #[test]
 fn a_file_gets_its_size_back() {
-    let Some((brick, _other, gfid, contents)) = pair() else { return };
+    let Some((brick, other, gfid, contents)) = pair() else { return };
     for size in [3_000_000, 70_000, 0] {
         on_disk(&brick, gfid).set_len(size).unwrap();
+        assert_eq!(brick.lookup(Gfid::ROOT, &gfid.to_string()).unwrap().size, 2_500_000);
         assert!(brick.read_all(gfid).unwrap() == contents, "after {size}");
     }
+
+    on_disk(&brick, gfid).write_all_at(b"junk", 2_500_000).unwrap();
+    brick.write(gfid, brick.open(gfid, O_WRONLY | O_APPEND).unwrap(), 0, b"line").unwrap();
+    assert!(brick.read_all(gfid).unwrap() == [&contents[..], b"line"].concat());
+
+    let empty = Gfid::random();
+    [&brick, &other].into_iter().for_each(|brick| put(brick, empty, b""));
+    on_disk(&brick, empty).write_all_at(b"junk", 0).unwrap();
+    assert_eq!((brick.stat(empty).unwrap().size, scrub(&brick).damaged), (0, vec![]));
+    assert_eq!(std::fs::read(brick.handle(empty)).unwrap(), b"");
 }
 
 #[test]

@@ -50,7 +50,7 @@ impl OtherCopies {
         };
         let reply = tokio::time::timeout(ANSWERED_WITHIN, asking).await.map_err(|_| Errno::ETIMEDOUT)??;
         let is_vouched = reply.xdata.is_some_and(|xdata| xdata.get_i64(keys::UNCHECKED) == Some(1));
-        Ok(OtherCopy { offset, bytes: reply.data, size: reply.stat.size, is_vouched })
+        Ok(OtherCopy { offset, bytes: reply.data, size: Some(reply.stat.size), is_vouched })
     }
 
     pub(super) fn hang_up_old(&self) {

@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use mortar_api::bitrot::{DamageSummary, ScrubReport};
 use mortar_logic::snapshot::diff::escaped;
 use mortar_sys::at::OpenFlags;
+use mortar_sys::brick_file::backend_iatt;
 use mortar_sys::clock::now_ms;
 use mortar_sys::{Loc, Result, file};
 use mortar_types::fop::{Rchecksum, Read, ReadReply};
@@ -113,7 +114,7 @@ impl Store {
             let patient = brick.admit(gfid, OpenFlags::RDONLY)?.ok_or(Errno::ENOENT)?;
             let data = file::read_at(patient.fd.as_fd(), offset, u64::from(size).min(ROW_BYTES) as usize)?;
             let is_vouched = brick.tree.sums.vouch(patient.file(), offset, &data) == Some(true);
-            let stat = brick.tree.attributes().iatt_with(gfid, None, &Loc::Fd(patient.fd.as_fd()).stat()?);
+            let stat = backend_iatt(gfid, &Loc::Fd(patient.fd.as_fd()).stat()?);
             let (eof, xdata) = (data.len() < size as usize, Dict::new().with(UNCHECKED, Value::Int(is_vouched.into())));
             Ok(ReadReply { stat, data: data.into(), eof, xdata: Some(xdata) })
         });
@@ -169,10 +170,10 @@ impl StoreParts {
             let Some(patient) = brick.admit(gfid, flags).or_else(|_| brick.admit(gfid, OpenFlags::RDONLY))? else {
                 return Ok(None);
             };
-            Ok(Some((brick.tree.sums.coverage(patient.file())?.until, patient)))
+            Ok(Some((brick.tree.sums.coverage(patient.file())?, patient)))
         });
         let (until, patient) = match admitted.await? {
-            Some((until @ 1.., patient)) => (until, patient),
+            Some((covered, patient)) if covered.until > 0 || covered.has_wrong_size => (covered.until.max(1), patient),
             _ => {
                 self.repairs.record.lock().note_damage(gfid, String::new(), 0..u64::MAX, Vec::new());
                 return Ok(());
@@ -209,7 +210,7 @@ impl StoreParts {
         let size = (wanted.end - offset) as usize;
         let own = self.treat(gfid, found.clone(), move |brick, file, left| {
             let bytes = file::read_at(file.fd, offset, size)?.into();
-            brick.tree.sums.mend(file, left, &OtherCopy { offset, bytes, size: 0, is_vouched: false })
+            brick.tree.sums.mend(file, left, &OtherCopy { offset, bytes, size: None, is_vouched: false })
         });
         let mut left = own.await;
         for id in ids.clone() {

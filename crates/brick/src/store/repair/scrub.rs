@@ -166,16 +166,14 @@ impl StoreParts {
     }
 
     /// Stores the sums and the scrub's progress. No change is under way.
-    pub(in crate::store) fn rest_sums(&self) -> Result<()> {
+    pub(in crate::store) fn rest_sums(&self) {
         if self.tree.sums.is_on() {
-            self.syncing().sync_all()?;
-            self.tree.sums.rest();
+            self.tree.sums.rest(|| self.syncing().sync_all_unasked());
             let mut record = self.repairs.record.lock().clone();
             record.has_gaps |= self.tree.sums.has_gaps.load(Ordering::Relaxed);
             // The scrub then repeats its last seconds.
             drop(record.save(&self.tree.settings.get().root));
         }
-        Ok(())
     }
 }
 
@@ -244,6 +242,9 @@ impl ScrubWalk {
         let direct = open(OpenFlags::DIRECT).or_else(|_| open(OpenFlags::RDONLY))?;
         let file = SummedFile { gfid, fd: direct.as_fd() };
         let mut covered = sums.coverage(file)?;
+        if covered.has_wrong_size && covered.until == 0 && std::mem::replace(&mut self.place.offset, 1) == 0 {
+            return Ok(Some(0..1));
+        }
         while !self.pass.only_sums && self.place.offset < covered.until {
             let range = self.place.offset..covered.until.min((self.place.offset / ROW_BYTES + 1) * ROW_BYTES);
             (self.place.offset, self.pass.bytes) = (range.end, self.pass.bytes + range.end - range.start);

@@ -8,7 +8,6 @@ use mortar_types::keys::{
 };
 use mortar_types::{Errno, Gfid, Iatt, Timespec};
 
-use crate::tree::attributes::backend_iatt;
 use crate::tree::resolve::{S_IFDIR, S_IFMT, S_IFREG, is_dir, is_symlink};
 use crate::tree::{Tree, mdata};
 
@@ -44,7 +43,7 @@ impl InodeRecord {
     /// The inode at `loc` as it is now.
     pub(super) fn read(tree: &Tree, gfid: Gfid, loc: Loc<'_>) -> Result<Self> {
         let stat = loc.stat()?;
-        let Iatt { mode, uid, gid, nlink, size, rdev, mtime, .. } = backend_iatt(gfid, &stat);
+        let Iatt { mode, uid, gid, nlink, size, rdev, mtime, .. } = tree.attributes().sized_iatt(gfid, &stat);
         // Marks move the file system's own change time.
         let mut record = Self { mode, uid, gid, nlink, size, rdev, mtime, ctime: mtime, ..Self::default() };
         for name in xattr::list(loc)?.iter().filter(|name| is_saved_xattr(name) || *name == XATTR_MDATA.as_bytes()) {

@@ -53,6 +53,12 @@ pub(super) struct Reach {
     pub(super) is_end: bool,
 }
 
+impl Reach {
+    pub(super) const fn contradicts(self, size: u64) -> bool {
+        size < self.until || self.is_end && size > self.until
+    }
+}
+
 /// Rows that differ from those below.
 #[derive(Default)]
 pub(super) struct RowChanges {
@@ -73,6 +79,8 @@ pub(super) struct FileSums {
     pub(super) reach: Reach,
     /// No stored or sealed sum covers a byte from here on.
     pub(super) stored_until: u64,
+    /// The ledger has, or is about to have, a reach of the file.
+    is_recorded: bool,
     /// `None`: nothing has changed since the last seal.
     open: Option<RowChanges>,
     /// What goes to the ledger when the contents are on the disk.
@@ -81,7 +89,7 @@ pub(super) struct FileSums {
 
 impl FileSums {
     pub(super) fn stored(reach: Reach) -> Self {
-        Self { reach, stored_until: reach.until, ..Self::default() }
+        Self { reach, stored_until: reach.until, is_recorded: reach != Reach::default(), ..Self::default() }
     }
 
     pub(super) const fn is_stored(&self) -> bool {
@@ -89,7 +97,7 @@ impl FileSums {
     }
 
     pub(super) const fn has_wrong_size(&self, size: u64) -> bool {
-        size < self.reach.until || self.reach.is_end && size > self.reach.until
+        self.reach.contradicts(size)
     }
 
     fn row(&self, number: u64, stored: StoredRows<'_>) -> Result<Cow<'_, [u32]>> {
@@ -237,7 +245,7 @@ impl FileSums {
 
     /// Has the sums end at `until`, in a file of this size. What they did not cover counts as zeros.
     pub(super) fn extend(&mut self, until: u64, size: u64) {
-        self.reach = Reach { until, is_end: until == size && until > 0 };
+        self.reach = Reach { until, is_end: until == size };
         self.open.get_or_insert_default();
     }
 
@@ -247,7 +255,7 @@ impl FileSums {
         let kept = if offset < until { offset - offset % BLOCK_BYTES } else { until };
         self.zero(kept..until, stored)?;
         self.extend(kept, u64::MAX);
-        if kept == 0 && self.stored_until == 0 && self.sealed.is_none() {
+        if kept == 0 && !self.is_recorded {
             self.open = None;
         }
         Ok(())
@@ -257,7 +265,7 @@ impl FileSums {
     pub(super) fn seal(&mut self) -> Option<Arc<(Reach, RowChanges)>> {
         if self.sealed.is_none() {
             self.sealed = Some(Arc::new((self.reach, self.open.take()?)));
-            self.stored_until = self.stored_until.max(self.reach.until);
+            (self.stored_until, self.is_recorded) = (self.stored_until.max(self.reach.until), true);
         }
         self.sealed.clone()
     }

@@ -48,11 +48,13 @@ pub(crate) struct Coverage {
     pub(crate) size: u64,
     /// The sums are known to end with the file, so that a change of its size shows.
     pub(crate) is_whole: bool,
+    pub(crate) has_wrong_size: bool,
 }
 
 impl Coverage {
     const fn of(sums: &FileSums, size: u64) -> Self {
-        Self { until: sums.reach.until, size, is_whole: sums.reach.is_end || size == 0 || sums.has_wrong_size(size) }
+        let has_wrong_size = sums.has_wrong_size(size);
+        Self { until: sums.reach.until, size, is_whole: sums.reach.is_end || has_wrong_size, has_wrong_size }
     }
 }
 
@@ -61,7 +63,8 @@ impl Coverage {
 pub(crate) struct OtherCopy {
     pub(crate) offset: u64,
     pub(crate) bytes: Bytes,
-    pub(crate) size: u64,
+    /// Of that brick's file. `None` for this brick's own page cache.
+    pub(crate) size: Option<u64>,
     /// These bytes fit that brick's own sums.
     pub(crate) is_vouched: bool,
 }
@@ -211,7 +214,7 @@ impl Sums {
     pub(crate) fn mend(&self, file: SummedFile<'_>, damage: &Damage, other: &OtherCopy) -> Result<Damage> {
         let mended = self.locked(file, |sums, size, stored| {
             let (mut left, mut writes, reach) = (Damage::default(), Vec::new(), sums.reach);
-            let is_confirmed = other.size == reach.until || !reach.is_end && other.size > reach.until;
+            let is_confirmed = other.size.is_some_and(|size| !reach.contradicts(size));
             let right_size = (sums.has_wrong_size(size) && is_confirmed).then_some(reach.until);
             left.end = damage.end.clone().filter(|_| sums.has_wrong_size(size) && !is_confirmed);
             for block in damage.blocks.iter().filter(|block| block.start < reach.until) {

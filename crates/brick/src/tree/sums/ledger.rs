@@ -41,12 +41,27 @@ impl LedgerEntry {
     }
 }
 
+#[derive(Default)]
+struct SharedEntry {
+    entry: Mutex<LedgerEntry>,
+    /// For those who must not wait for `entry`.
+    reach: Mutex<ShownReach>,
+}
+
+#[derive(Clone, Copy, Default)]
+enum ShownReach {
+    #[default]
+    AsStored,
+    Changing,
+    Known(Reach),
+}
+
 pub(super) type SealedFiles = Vec<(FileKey, Arc<(Reach, RowChanges)>)>;
 
 pub(super) struct Ledger {
     table: SumsTable,
     pub(super) overwrites: Overwrites,
-    entries: Mutex<HashMap<FileKey, Arc<Mutex<LedgerEntry>>>>,
+    entries: Mutex<HashMap<FileKey, Arc<SharedEntry>>>,
     /// About the bytes that sums have taken in memory since they were last stored.
     pub(super) grown_bytes: AtomicU64,
 }
@@ -68,13 +83,46 @@ impl Ledger {
         key: FileKey,
         work: impl FnOnce(&mut LedgerEntry, StoredRows<'_>) -> Result<T>,
     ) -> Result<T> {
+        self.lock(key, false, work)
+    }
+
+    /// As [`Self::with`], for a change of the file.
+    pub(super) fn changing<T>(
+        &self,
+        key: FileKey,
+        work: impl FnOnce(&mut LedgerEntry, StoredRows<'_>) -> Result<T>,
+    ) -> Result<T> {
+        self.lock(key, true, work)
+    }
+
+    fn lock<T>(
+        &self,
+        key: FileKey,
+        is_change: bool,
+        work: impl FnOnce(&mut LedgerEntry, StoredRows<'_>) -> Result<T>,
+    ) -> Result<T> {
         let shared = Arc::clone(self.entries.lock().entry(key).or_default());
-        let mut entry = shared.lock();
+        let mut entry = shared.entry.lock();
         if !entry.is_loaded {
             (entry.sums, entry.is_loaded) = (FileSums::stored(self.table.reach(key)?), true);
-            self.grown_bytes.fetch_add(size_of::<LedgerEntry>() as u64 * 4, Ordering::Relaxed);
+            self.grown_bytes.fetch_add(size_of::<SharedEntry>() as u64 * 4, Ordering::Relaxed);
         }
-        work(&mut entry, &|number| self.table.row(key, number))
+        if is_change {
+            *shared.reach.lock() = ShownReach::Changing;
+        }
+        let outcome = work(&mut entry, &|number| self.table.row(key, number));
+        *shared.reach.lock() = ShownReach::Known(entry.sums.reach);
+        outcome
+    }
+
+    /// Waits for no lock. `None` while the file changes.
+    pub(super) fn reach(&self, key: FileKey) -> Result<Option<Reach>> {
+        let shown = self.entries.lock().get(&key).map(|shared| *shared.reach.lock());
+        match shown.unwrap_or_default() {
+            ShownReach::AsStored => self.table.reach(key).map(Some),
+            ShownReach::Changing => Ok(None),
+            ShownReach::Known(reach) => Ok(Some(reach)),
+        }
     }
 
     /// As [`Self::with`], but the file may change meanwhile. `None` instead of waiting for a change.
@@ -88,7 +136,7 @@ impl Ledger {
             let sums = FileSums::stored(self.table.reach(key)?);
             return work(&LedgerEntry { sums, ..LedgerEntry::default() }, &stored).map(Some);
         };
-        shared.try_lock().filter(|entry| entry.is_loaded).map(|entry| work(&entry, &stored)).transpose()
+        shared.entry.try_lock().filter(|entry| entry.is_loaded).map(|entry| work(&entry, &stored)).transpose()
     }
 
     /// The step before a file changes from `offset` on.
@@ -106,7 +154,7 @@ impl Ledger {
         let all: Vec<_> = self.entries.lock().iter().map(|(key, shared)| (*key, Arc::clone(shared))).collect();
         let (mut sealed, mut is_partial) = (Vec::new(), false);
         for (key, shared) in all {
-            let Some(mut entry) = shared.try_lock_for(SEAL_WAITS) else {
+            let Some(mut entry) = shared.entry.try_lock_for(SEAL_WAITS) else {
                 is_partial = true;
                 continue;
             };
@@ -127,7 +175,7 @@ impl Ledger {
     fn forget_resting(&self) {
         // Nobody can take a reference while the table is locked.
         let rests = |entry: &LedgerEntry| entry.sums.is_stored() && entry.listed.is_none();
-        self.entries.lock().retain(|_, shared| !Arc::get_mut(shared).is_some_and(|entry| rests(entry.get_mut())));
+        self.entries.lock().retain(|_, shared| !Arc::get_mut(shared).is_some_and(|it| rests(it.entry.get_mut())));
     }
 
     /// Stores sums whose contents are on the disk. Returns false if they must wait for room, because the table would

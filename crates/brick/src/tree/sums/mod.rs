@@ -33,9 +33,10 @@ use arc_swap::ArcSwapOption;
 use mortar_sys::{Loc, Result, at, file};
 use mortar_types::{Errno, Gfid};
 use parking_lot::Mutex;
+use rustix::fs::Stat;
 
 use blocks::{FileSums, KeptParts, StoredRows};
-use ledger::{Ledger, LedgerEntry, SealedFiles};
+use ledger::{Ledger, SealedFiles};
 use table::FileKey;
 
 use crate::tree::resolve::is_regular;
@@ -193,9 +194,10 @@ impl Sums {
         let (mut make, mut made) = (Some(make), None);
         if let Some(ledger) = self.ledger.load_full() {
             let (key, size) = change.file.key()?;
-            let followed = ledger.with(key, |entry, stored| {
+            let followed = ledger.changing(key, |entry, stored| {
                 ledger.announce(key, entry, change.range.start.min(size))?;
-                let kept = change.before(&mut entry.sums, size, stored)?;
+                let size = change.put_size_right(&mut entry.sums, size, stored)?;
+                let kept = change.before(&mut entry.sums, stored)?;
                 let outcome = *made.insert(make.take().map_or(Err(Errno::EIO), |make| make()));
                 ledger.grown_bytes.fetch_add(outcome.unwrap_or(0) as u64 / 1024 + 64, Ordering::Relaxed);
                 change.after(&mut entry.sums, (size, kept), outcome, stored)
@@ -215,31 +217,38 @@ impl Sums {
         self.using(waits) == Some(true)
     }
 
+    /// The size that a file should have. Clients must see no other, because they append there, and heal to the largest copy.
+    pub(crate) fn right_size(&self, gfid: Gfid, stat: &Stat) -> u64 {
+        let (key, size) = (FileKey { ino: stat.st_ino, gfid }, stat.st_size.unsigned_abs());
+        let reach = (self.is_on() && is_regular(stat)).then(|| self.using(|ledger| ledger.reach(key))?).flatten();
+        reach.filter(|reach| reach.contradicts(size)).map_or(size, |reach| reach.until)
+    }
+
     /// The step before a new inode gets its gfid. A removed file may have had that, and the inode's number too.
     pub(crate) fn begin_file(&self, gfid: Gfid, loc: Loc<'_>) -> Result<()> {
-        self.drop_file(gfid, loc, |ledger, key, entry| ledger.announce(key, entry, 0))?;
+        if let Some((key, size)) = self.key_at(gfid, loc)? {
+            self.using(|ledger| {
+                ledger.changing(key, |entry, stored| {
+                    ledger.announce(key, entry, 0)?;
+                    entry.sums.cut(0, stored).map(|()| entry.sums.extend(0, size))
+                })
+            });
+        }
         self.go_without()
     }
 
     /// The step before an inode loses its last link.
     pub(crate) fn end_file(&self, gfid: Gfid, loc: Loc<'_>) {
-        // The removal will fail too, and say why.
-        let _ = self.drop_file(gfid, loc, |_, _, _| Ok(()));
+        // After an error the removal will fail too, and say why.
+        if let Ok(Some((key, _))) = self.key_at(gfid, loc) {
+            self.using(|ledger| ledger.with(key, |entry, stored| entry.sums.cut(0, stored)));
+        }
     }
 
-    fn drop_file(
-        &self,
-        gfid: Gfid,
-        loc: Loc<'_>,
-        first: impl FnOnce(&Ledger, FileKey, &mut LedgerEntry) -> Result<()>,
-    ) -> Result<()> {
-        if let Some(stat) = self.is_on().then(|| loc.stat()).transpose()?.filter(is_regular) {
-            let key = FileKey { ino: stat.st_ino, gfid };
-            self.using(|ledger| {
-                ledger.with(key, |entry, stored| first(ledger, key, entry).and_then(|()| entry.sums.cut(0, stored)))
-            });
-        }
-        Ok(())
+    /// With the file's size. `None` without a ledger, and for what is no regular file.
+    fn key_at(&self, gfid: Gfid, loc: Loc<'_>) -> Result<Option<(FileKey, u64)>> {
+        let stat = self.is_on().then(|| loc.stat()).transpose()?.filter(is_regular);
+        Ok(stat.map(|stat| (FileKey { ino: stat.st_ino, gfid }, stat.st_size.unsigned_abs())))
     }
 
     pub(crate) fn should_store(&self) -> bool {
@@ -263,16 +272,22 @@ impl Sums {
         }
     }
 
-    /// Stores everything, so that the next start loses no sum. No change is under way, and all are on the disk.
-    pub(crate) fn rest(&self) {
+    /// Stores everything, so that the next start loses no sum. Clients change nothing meanwhile, but the scrub and the merge
+    /// of a deleted snapshot may.
+    pub(crate) fn rest(&self, sync_all: impl Fn() -> Result<()>) {
         let _turn = self.storing.blocking_lock();
+        let is_idle = |(files, is_partial): &(SealedFiles, bool)| files.is_empty() && !is_partial;
         self.using(|ledger| {
             // A file may have an earlier seal, and changes after that.
-            for _ in 0..3 {
-                match ledger.seal()? {
-                    (files, false) if files.is_empty() => return ledger.overwrites.rest(),
-                    (files, _) => ledger.store(&files, self.root.as_fd())?,
-                };
+            for _ in 0..4 {
+                let sealed = ledger.seal()?;
+                if is_idle(&sealed) {
+                    ledger.overwrites.rest()?;
+                    return if is_idle(&ledger.seal()?) { Ok(()) } else { ledger.overwrites.wake() };
+                }
+                if sync_all().is_ok() {
+                    ledger.store(&sealed.0, self.root.as_fd())?;
+                }
             }
             Ok(())
         });
@@ -281,10 +296,23 @@ impl Sums {
 
 /// These fail only if the ledger does. Where the file cannot be read, its sums end.
 impl SummedChange<'_> {
-    fn before(&self, sums: &mut FileSums, size: u64, stored: StoredRows<'_>) -> Result<KeptParts> {
-        if sums.has_wrong_size(size) {
-            sums.cut(size, stored)?;
+    /// Gives the file the size that clients have been told, and returns that. What it has lost is repaired when it is read.
+    #[expect(clippy::disallowed_methods, reason = "for applications and snapshots nothing changes")]
+    fn put_size_right(&self, sums: &mut FileSums, size: u64, stored: StoredRows<'_>) -> Result<u64> {
+        // A repair may have come first.
+        let size = if sums.has_wrong_size(size) { self.file.key().map_or(size, |(_, size)| size) } else { size };
+        if !sums.has_wrong_size(size) {
+            return Ok(size);
         }
+        let right = sums.reach.until;
+        tracing::warn!(gfid = %self.file.gfid, size, right, "a file's size was changed behind the brick, and is set back");
+        match file::truncate(self.file.fd, right) {
+            Ok(()) => Ok(right),
+            Err(_) => sums.cut(size, stored).map(|()| size),
+        }
+    }
+
+    fn before(&self, sums: &mut FileSums, stored: StoredRows<'_>) -> Result<KeptParts> {
         let mut kept = KeptParts::new();
         for edge in sums.edges(&self.range) {
             match (self.read)(&edge) {

@@ -22,6 +22,8 @@ const IN_USE: &[u8; SLOT_BYTES] = b"mortar sums 1: in use          \n";
 pub(super) struct Overwrites {
     file: OwnedFd,
     is_at_rest: AtomicBool,
+    /// Held while the first slot is written.
+    turning: Mutex<()>,
     /// The free slots, and the number of all.
     slots: Mutex<(Vec<u64>, u64)>,
 }
@@ -44,7 +46,7 @@ impl Overwrites {
     /// Empties the list. No file in it may have stored sums that are outdated.
     pub(super) fn begin(file: OwnedFd) -> Result<Self> {
         let slots = Mutex::new(((1..SLOTS).rev().collect(), SLOTS));
-        let list = Self { file, is_at_rest: AtomicBool::new(true), slots };
+        let list = Self { file, is_at_rest: AtomicBool::new(true), turning: Mutex::default(), slots };
         list.write(0, &[&AT_REST[..], &vec![0; SLOT_BYTES * (SLOTS as usize - 1)]].concat())?;
         file::truncate(list.file.as_fd(), SLOTS * SLOT_BYTES as u64)?;
         file::fdatasync(list.file.as_fd()).map(|()| list)
@@ -65,15 +67,16 @@ impl Overwrites {
 
     /// The step before any change.
     pub(super) fn wake(&self) -> Result<()> {
-        if self.is_at_rest() {
+        if let Some(_turning) = self.is_at_rest().then(|| self.turning.lock()).filter(|_| self.is_at_rest()) {
             self.write_synced(0, IN_USE)?;
             self.is_at_rest.store(false, Ordering::Release);
         }
         Ok(())
     }
 
-    /// The ledger has every change, and none is under way.
+    /// The ledger has every change.
     pub(super) fn rest(&self) -> Result<()> {
+        let _turning = self.turning.lock();
         self.is_at_rest.store(true, Ordering::Release);
         self.write_synced(0, AT_REST)
     }

@@ -123,7 +123,7 @@ impl SumsTable {
                 emptied.iter().try_for_each(|it| remove(&mut table, file.with(it.start + 1)..file.with(it.end + 1)))?;
                 let reach = vec![(until >> 32) as u32, *until as u32, if *is_end { self.life } else { 0 }];
                 for (part, numbers) in rows.iter().map(|(number, row)| (number + 1, row)).chain([(0, &reach)]) {
-                    if *until == 0 || numbers.iter().all(|number| *number == 0) {
+                    if numbers.iter().all(|number| *number == 0) {
                         table.remove(file.with(part))?;
                     } else {
                         table.insert(file.with(part), &encode(file.with(part), numbers)[..])?;
