@@ -82,6 +82,16 @@ groups:
         annotations:
           summary: 'The disk of a brick fails to read or write.'
           description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain disk-errors'
+      - alert: MortarDiskRots
+        expr: max without (instance, job) (mortar_finding{code="disk-rots"}) > 0
+        annotations:
+          summary: 'Blocks of a brick did not fit their checksums, and were repaired.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain disk-rots'
+      - alert: MortarFilesDamaged
+        expr: max without (instance, job) (mortar_finding{code="files-damaged"}) > 0
+        annotations:
+          summary: 'Files of a brick do not fit their checksums, and no copy has repaired them.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain files-damaged'
       - alert: MortarDiskSlow
         expr: max without (instance, job) (mortar_finding{code="disk-slow"}) > 0
         annotations:
