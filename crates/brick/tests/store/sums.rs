@@ -84,11 +84,15 @@ fn flip(brick: &Brick, gfid: Gfid, at: u64) {
 }
 
 fn scrub(brick: &Brick) -> ScrubReport {
+    scrub_until(brick, |report| report.running.is_none())
+}
+
+fn scrub_until(brick: &Brick, is_enough: impl Fn(&ScrubReport) -> bool) -> ScrubReport {
     let ended = async {
         brick.store.scrub_report(true).expect("it keeps sums");
         loop {
             tokio::time::sleep(Duration::from_millis(5)).await;
-            if let Some(report) = brick.store.scrub_report(false).filter(|it| it.running.is_none()) {
+            if let Some(report) = brick.store.scrub_report(false).filter(|it| is_enough(it) || it.running.is_none()) {
                 return report;
             }
         }
@@ -223,6 +227,20 @@ fn a_lost_ledger_fails_no_read_and_is_made_again() {
         flip(&brick, gfid, 0);
         assert_eq!(brick.read_all(gfid), Err(Errno::EIO));
     }
+}
+
+#[test]
+fn a_scrub_goes_on_after_a_restart() {
+    let Some(brick) = summing() else { return };
+    (1..=200).for_each(|first| put(&brick, Gfid([first; 16]), b"mail"));
+    let has_begun = |report: &ScrubReport| report.running.is_some_and(|pass| pass.files > 0);
+    let before = scrub_until(&brick, has_begun).running;
+    brick.come_to_rest();
+    let Brick { scratch, store, runtime, .. } = brick;
+    drop((runtime, store));
+    let brick = Brick::over(scratch, with_sums);
+    assert_eq!(brick.store.scrub_report(false).unwrap().running, before);
+    assert_eq!(scrub(&brick).last.map(|pass| (pass.files, pass.bytes)), Some((200, 800)));
 }
 
 fn change_at_random(brick: &Brick, random: &mut Random, files: &[Gfid]) {

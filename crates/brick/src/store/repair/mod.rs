@@ -58,12 +58,12 @@ impl Repairs {
 }
 
 /// A file that is open for a repair.
-struct Patient {
+struct RepairedFile {
     gfid: Gfid,
     fd: OwnedFd,
 }
 
-impl Patient {
+impl RepairedFile {
     fn file(&self) -> SummedFile<'_> {
         SummedFile { gfid: self.gfid, fd: self.fd.as_fd() }
     }
@@ -111,10 +111,10 @@ impl Store {
     /// What the file system says.
     pub async fn read_unchecked(&self, Read { gfid, offset, size, .. }: Read) -> Outcome<ReadReply> {
         let reading = self.brick.blocking(move |brick| {
-            let patient = brick.admit(gfid, OpenFlags::RDONLY)?.ok_or(Errno::ENOENT)?;
-            let data = file::read_at(patient.fd.as_fd(), offset, u64::from(size).min(ROW_BYTES) as usize)?;
-            let is_vouched = brick.tree.sums.vouch(patient.file(), offset, &data) == Some(true);
-            let stat = backend_iatt(gfid, &Loc::Fd(patient.fd.as_fd()).stat()?);
+            let opened = brick.open_regular(gfid, OpenFlags::RDONLY)?.ok_or(Errno::ENOENT)?;
+            let data = file::read_at(opened.fd.as_fd(), offset, u64::from(size).min(ROW_BYTES) as usize)?;
+            let is_vouched = brick.tree.sums.vouch(opened.file(), offset, &data) == Some(true);
+            let stat = backend_iatt(gfid, &Loc::Fd(opened.fd.as_fd()).stat()?);
             let (eof, xdata) = (data.len() < size as usize, Dict::new().with(UNCHECKED, Value::Int(is_vouched.into())));
             Ok(ReadReply { stat, data: data.into(), eof, xdata: Some(xdata) })
         });
@@ -152,28 +152,30 @@ impl StoreParts {
     }
 
     /// `None` if the brick has no such regular file.
-    fn admit(&self, gfid: Gfid, flags: OpenFlags) -> Result<Option<Arc<Patient>>> {
+    fn open_regular(&self, gfid: Gfid, flags: OpenFlags) -> Result<Option<Arc<RepairedFile>>> {
         let opened = self
             .tree
             .find_with_stat(gfid)
             .and_then(|(node, stat)| stat.filter(is_regular).map(|_| open_place(&node, flags)).transpose());
         match opened {
             Err(Errno::ENOENT | Errno::ESTALE) => Ok(None),
-            opened => Ok(opened?.map(|fd| Arc::new(Patient { gfid, fd }))),
+            opened => Ok(opened?.map(|fd| Arc::new(RepairedFile { gfid, fd }))),
         }
     }
 
     /// Succeeds if the range has no damage afterwards.
     async fn repair(self: &Arc<Self>, gfid: Gfid, range: Range<u64>, from: ReadFrom) -> Outcome<()> {
-        let admitted = self.blocking(move |brick| {
+        let opening = self.blocking(move |brick| {
             let flags = if from == ReadFrom::Disk { OpenFlags::DIRECT } else { OpenFlags::RDONLY };
-            let Some(patient) = brick.admit(gfid, flags).or_else(|_| brick.admit(gfid, OpenFlags::RDONLY))? else {
+            let Some(opened) =
+                brick.open_regular(gfid, flags).or_else(|_| brick.open_regular(gfid, OpenFlags::RDONLY))?
+            else {
                 return Ok(None);
             };
-            Ok(Some((brick.tree.sums.coverage(patient.file())?, patient)))
+            Ok(Some((brick.tree.sums.coverage(opened.file())?, opened)))
         });
-        let (until, patient) = match admitted.await? {
-            Some((covered, patient)) if covered.until > 0 || covered.has_wrong_size => (covered.until.max(1), patient),
+        let (until, opened) = match opening.await? {
+            Some((covered, opened)) if covered.until > 0 || covered.has_wrong_size => (covered.until.max(1), opened),
             _ => {
                 self.repairs.record.lock().note_damage(gfid, String::new(), 0..u64::MAX, Vec::new());
                 return Ok(());
@@ -183,7 +185,7 @@ impl StoreParts {
         let (start, mut is_whole) = (range.start.min(until - 1), true);
         let blocks = start - start % BLOCK_BYTES..range.end.clamp(start + 1, until).next_multiple_of(BLOCK_BYTES);
         for (_, part) in parts(blocks, ROW_BYTES) {
-            let (looked_at, seen) = (Arc::clone(&patient), part.clone());
+            let (looked_at, seen) = (Arc::clone(&opened), part.clone());
             let found = self.blocking(move |brick| brick.tree.sums.find_damage(looked_at.file(), &seen, from)).await?;
             let left = if found.is_none() { found } else { self.mend(gfid, &part, found).await };
             is_whole &= left.is_none();
@@ -208,7 +210,7 @@ impl StoreParts {
         let wanted = wanted.unwrap_or(part.start..part.start + 1);
         let offset = wanted.start;
         let size = (wanted.end - offset) as usize;
-        let own = self.treat(gfid, found.clone(), move |brick, file, left| {
+        let own = self.mend_step(gfid, found.clone(), move |brick, file, left| {
             let bytes = file::read_at(file.fd, offset, size)?.into();
             brick.tree.sums.mend(file, left, &OtherCopy { offset, bytes, size: None, is_vouched: false })
         });
@@ -220,14 +222,15 @@ impl StoreParts {
             match self.repairs.copies.read(id, gfid, &wanted).await {
                 Ok(other) => {
                     others.push(other.clone());
-                    left =
-                        self.treat(gfid, left, move |brick, file, left| brick.tree.sums.mend(file, left, &other)).await;
+                    left = self
+                        .mend_step(gfid, left, move |brick, file, left| brick.tree.sums.mend(file, left, &other))
+                        .await;
                 }
                 Err(errno) => tracing::debug!(%gfid, %errno, id, "another copy cannot be read"),
             }
         }
         if !left.is_none() && others.len() == ids.count() {
-            let outvoting = self.treat(gfid, left, move |brick, file, left| {
+            let outvoting = self.mend_step(gfid, left, move |brick, file, left| {
                 // A copy that lacks a write agrees with a disk that has lost it.
                 let accuses = brick.marks(gfid)?.iter().any(|(key, _)| key != XATTR_AFR_DIRTY);
                 if accuses { Ok(left.clone()) } else { brick.tree.sums.outvote(file, left, &others) }
@@ -244,20 +247,20 @@ impl StoreParts {
     }
 
     /// Runs a step that may write to the file, and syncs that. Returns the damage that is left.
-    async fn treat(
+    async fn mend_step(
         self: &Arc<Self>,
         gfid: Gfid,
         damage: Damage,
         step: impl FnOnce(&Self, SummedFile<'_>, &Damage) -> Result<Damage> + Send + 'static,
     ) -> Damage {
         let (pass, before) = (Arc::clone(&self.tree.barrier).read_owned().await, damage.clone());
-        let treating = self.blocking(move |brick| {
-            let Some(patient) = brick.admit(gfid, OpenFlags::RDWR)? else { return Ok(Damage::default()) };
-            let left = step(brick, patient.file(), &before)?;
+        let stepping = self.blocking(move |brick| {
+            let Some(opened) = brick.open_regular(gfid, OpenFlags::RDWR)? else { return Ok(Damage::default()) };
+            let left = step(brick, opened.file(), &before)?;
             drop(pass);
-            if left == before { Ok(left) } else { file::fdatasync(patient.fd.as_fd()).map(|()| left) }
+            if left == before { Ok(left) } else { file::fdatasync(opened.fd.as_fd()).map(|()| left) }
         });
-        treating
+        stepping
             .await
             .inspect_err(|errno| tracing::debug!(%gfid, %errno, "a step of a repair has failed"))
             .unwrap_or(damage)

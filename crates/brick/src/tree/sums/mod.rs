@@ -15,7 +15,7 @@
 //! * A sum is never outdated, also after a power cut: it is stored after its contents are on the disk, and its file is in
 //!   the list of overwrites before they change again.
 //! * A ledger that fails is discarded, and no request fails with it.
-//! * No other lock is taken under that of a file's sums.
+//! * A file's sums are locked after its inode and its records in the past, and never together with another file's.
 
 mod blocks;
 mod carrying;
