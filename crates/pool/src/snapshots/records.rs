@@ -48,7 +48,10 @@ pub(crate) async fn create(node: &Node, request: CreateSnapshot) -> Result<Snaps
     };
     let adding = |snapshot: &Snapshot| command(volume, SnapshotChange::Add { snapshot: snapshot.clone() });
     match (check(&view.state, &adding(&snapshot)), view.state.snapshot_to_give_up(volume)) {
-        (Err(Refusal::Snapshot(SnapshotRefusal::TooMany { .. })), Some(oldest)) => {
+        // Only if one makes room: a limit that was lowered must not take all those beyond it at once.
+        (Err(Refusal::Snapshot(SnapshotRefusal::TooMany { limit, .. })), Some(oldest))
+            if volume.snapshots.kept.len() == limit as usize =>
+        {
             delete(node, volume, &[oldest]).await?;
             let mut answer = Box::pin(create(node, request)).await?;
             answer.warnings.push(format!("Snapshot {} is deleted, because auto-delete is on.", oldest.name));

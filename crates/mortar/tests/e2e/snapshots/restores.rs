@@ -103,6 +103,8 @@ fn random_changes() -> Result<()> {
     gluster(&lab, "snapshot config snap-max-soft-limit 1 auto-delete enable")?;
     says(gfs1, "gluster snapshot create z imap0", "Snapshot a0 is deleted")?;
     says(gfs1, "gluster snapshot config imap0", "Effective snap-max-soft-limit : 2 (1%)")?;
+    gluster(&lab, "snapshot config imap0 snap-max-hard-limit 3")?;
+    refuses(&lab, "snapshot create beyond imap0", "effective maximum limit of 3")?;
     gluster(&lab, "snapshot config imap0 snap-max-hard-limit $(gluster snapshot list imap0 | wc -l)")?;
     says(gfs1, "gluster snapshot create full imap0", "Snapshot b0 is deleted")
 }
