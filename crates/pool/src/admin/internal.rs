@@ -72,7 +72,10 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
         Ok(super::heal::local_crawls(&mortard.node, &request).await)
     });
     let router = route(router, |mortard, request| super::hooks::run(Arc::clone(&mortard.node), request));
-    let router = route(router, |mortard, request: Meet| async move { Ok(ages::meet(&mortard.ages, &request).await) });
+    let router = guarded(router, Node::admits, |mortard, caller, request: Meet| async move {
+        let from = if let Caller::Member { uuid, .. } = caller { uuid } else { mortard.node.uuid() };
+        ages::meet(&mortard.ages, from, &request).await
+    });
     let router = route(router, |mortard, request: Outdate| async move {
         ages::outdate(&mortard.ages, &mortard.supervisor, &request).await
     });

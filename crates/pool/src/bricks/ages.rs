@@ -54,6 +54,7 @@ const MEMBERS_POLL: Duration = Duration::from_millis(50);
 const BRICKS_POLL: Duration = Duration::from_millis(250);
 /// The timeout for reading and writing a brick's record, which is a small file.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const REPLACED: &str = "The brick has left its replica set, and its host has not got that change yet.";
 
 /// A brick tells its age to the bricks of its set that the asked node has.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -62,6 +63,9 @@ pub(crate) struct Meet {
     /// `VOL-client-K`
     brick: String,
     age: u64,
+    /// The asker's [`Volume::roster_version`]. 0 from older programs.
+    #[serde(default)]
+    roster_version: u64,
 }
 
 impl Operation for Meet {
@@ -199,11 +203,18 @@ fn parse(text: &[u8]) -> Result<Option<Record>, String> {
 
 /// Records a brick's age on this node's bricks of the same replica set, and returns their records. A brick that is out
 /// of service is not written, and answers only to tell that the asker was set back.
-pub(crate) async fn meet(ages: &Arc<Ages>, request: &Meet) -> Vec<Other> {
+///
+/// # Errors
+/// If the brick on the node `from` was replaced. Its successor has the same id, and would seem set back beside its age.
+pub(crate) async fn meet(ages: &Arc<Ages>, from: Uuid, request: &Meet) -> Result<Vec<Other>, Error> {
     let node = &ages.node;
     let view = node.view();
-    let Some(volume) = view.state.volumes.get(&request.volume) else { return Vec::new() };
-    let Some(index) = volume.bricks.iter().position(|brick| brick.brick_id == request.brick) else { return Vec::new() };
+    let Some(volume) = view.state.volumes.get(&request.volume) else { return Ok(Vec::new()) };
+    let place = volume.bricks.iter().position(|brick| brick.brick_id == request.brick && brick.node == from);
+    let Some(index) = place else {
+        let is_replaced = volume.roster_version > request.roster_version;
+        return if is_replaced { Err(Error::new(ErrorKind::Conflict, REPLACED)) } else { Ok(Vec::new()) };
+    };
     let asker = LocalBrick { volume: volume.clone(), index, path: PathBuf::new() };
     let own = asker.others().filter(|other| volume.bricks[*other].node == node.uuid());
     let heard = own.map(|index| async move {
@@ -216,27 +227,34 @@ pub(crate) async fn meet(ages: &Arc<Ages>, request: &Meet) -> Vec<Other> {
         let answers = serves || record.remembers(&request.brick) > age;
         answers.then(|| Other { record, is_whole: brick_state::is_whole(&own.path) })
     });
-    join_all(heard).await.into_iter().flatten().collect()
+    Ok(join_all(heard).await.into_iter().flatten().collect())
 }
 
 /// Sends a brick's age to the other bricks of its replica set. Returns the records of those that answer.
 async fn tell(ages: &Arc<Ages>, own: &LocalBrick, age: u64) -> Vec<Other> {
+    tell_unless_replaced(ages, own, age).await.unwrap_or_default()
+}
+
+/// `None` if a member knows that the brick has left its set, which this node has not learned yet.
+async fn tell_unless_replaced(ages: &Arc<Ages>, own: &LocalBrick, age: u64) -> Option<Vec<Other>> {
     let node = &ages.node;
     let mut owners: Vec<Uuid> = own.others().map(|other| own.volume.bricks[other].node).collect();
     owners.sort_unstable();
     owners.dedup();
-    let request = Meet { volume: own.volume.name.clone(), brick: own.id().to_owned(), age };
+    let (volume, roster_version) = (own.volume.name.clone(), own.volume.roster_version);
+    let request = Meet { volume, brick: own.id().to_owned(), age, roster_version };
     let asked = owners.into_iter().filter(|owner| node.peers.is_connected(*owner)).map(|owner| {
         let request = &request;
         async move {
-            if owner == node.uuid() {
-                return meet(ages, request).await;
-            }
+            let answer = match owner == node.uuid() {
+                true => meet(ages, owner, request).await,
+                false => ask(node, owner, request, ANSWER_TIMEOUT).await,
+            };
             // An older release does not know this request.
-            ask(node, owner, request, ANSWER_TIMEOUT).await.unwrap_or_default()
+            answer.map_or_else(|error| (error.message != REPLACED).then(Vec::new), Some)
         }
     });
-    join_all(asked).await.into_iter().flatten().collect()
+    Some(join_all(asked).await.into_iter().collect::<Option<Vec<_>>>()?.concat())
 }
 
 /// Raises the age on the brick first and then sends it: no other brick may remember a higher age than this brick has
@@ -350,7 +368,7 @@ async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
     // If this cannot be written, the next start does not wait.
     let _written =
         own.change(ages, move |record| std::mem::replace(&mut record.session, session.clone()) != session).await;
-    let others = tell(ages, own, record.age).await;
+    let others = tell_unless_replaced(ages, own, record.age).await.ok_or_else(|| Refused::Now(REPLACED.to_owned()))?;
     let good = match judge(&record, &others) {
         _ if joining == Some(Joining::Added) => fillers(own, &record, &others),
         _ if joining.is_some() => good_ones(&record, &others),
@@ -539,4 +557,41 @@ fn restart_empty(ages: &Ages, supervisor: &Supervisor, own: &LocalBrick, key: &K
     let _marked = brick_state::mark_joining(&own.path, Joining::SetBack);
     ages.forced.lock().remove(&own.path);
     supervisor.restart(key);
+}
+
+#[cfg(test)]
+mod tests {
+    use mortar_logic::pool::change::ReplaceBrick;
+    use mortar_logic::pool::{Command, NewBrick, NewVolume, VolumeLayout};
+
+    use super::*;
+    use crate::bricks::{BrickDirectory, make};
+    use crate::fixture;
+
+    #[tokio::test]
+    async fn the_age_of_a_replaced_brick_is_not_taken_for_its_successors() {
+        let (_dir, mortard) = fixture::mortard().await;
+        let (node, disk, id) = (&mortard.node, tempfile::tempdir_in("/var/tmp").unwrap(), Uuid::from_u128(7));
+        let own = BrickDirectory { host: "own".to_owned(), path: disk.path().join("brick").display().to_string() };
+        make(&own, id, true, false, Path::new("/nonexistent")).unwrap();
+        let [old, new] = [1, 2].map(fixture::member);
+        let on = |node: Uuid| NewBrick { host: node.to_string(), node: Some(node), path: own.path.clone() };
+        let (name, layout) = ("v".to_owned(), VolumeLayout::Replicate { replica: 2, arbiter: 0 });
+        let bricks = vec![on(node.uuid()), on(old.uuid)];
+        let volume = NewVolume { name, id, layout, bricks, force: false, username: id, password: id, created_ms: 0 };
+        let replace = ReplaceBrick { volume: "v".to_owned(), from: on(old.uuid), to: on(new.uuid), force: false };
+        for command in [
+            Command::AddMember { member: old.clone() },
+            Command::AddMember { member: new.clone() },
+            Command::CreateVolume(volume),
+            Command::StartVolume { name: "v".to_owned(), force: false },
+            Command::ReplaceBrick(replace),
+        ] {
+            node.write(command).await.unwrap();
+        }
+        let told = |age| Meet { volume: "v".to_owned(), brick: "v-client-1".to_owned(), age, roster_version: 0 };
+        assert_eq!(meet(&mortard.ages, old.uuid, &told(9)).await.unwrap_err().message, REPLACED);
+        let heard = meet(&mortard.ages, new.uuid, &told(3)).await.unwrap();
+        assert_eq!(heard[0].record.remembers("v-client-1"), 3);
+    }
 }
