@@ -188,4 +188,8 @@ pub struct DamagedFile {
     pub path: String,
     /// In bytes. Of many ranges, the last ones are joined.
     pub ranges: Vec<Range<u64>>,
+    /// The number of the snapshot in which it is damaged, and perhaps in earlier ones. The daemon then begins the path
+    /// with `/.snaps/NAME`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<u64>,
 }

@@ -129,7 +129,8 @@ pub const PAST: &str = "mortar.past";
 /// On READ by another brick of the set: it wants the bytes as they are, to repair its own. In the reply: 1 if they fit
 /// their checksums.
 pub const UNCHECKED: &str = "mortar.unchecked";
-/// In a failure with EIO: the contents do not fit their checksums, and could not be repaired.
+/// In a failure with EIO: the contents do not fit their checksums, and could not be repaired. On READ of a snapshot by
+/// another brick: its own copy is damaged, so it is not to be asked in return.
 pub const DAMAGED: &str = "mortar.damaged";
 /// IPC's `op` by which a client passes [`crate::Upcall::Silent`] on to all bricks, and the key of the process's id.
 pub const IPC_SILENT: i32 = 0x6d6f_0007;

@@ -80,7 +80,7 @@ impl Fops for View {
             }
         };
         match self.brick.tree.sums.is_on() && matches!(request, Request::Read(_)) {
-            true => self.brick.perform_repairing(request, perform).await,
+            true => self.brick.read_snapshot_repairing(request, perform).await,
             false => perform(request).await,
         }
     }

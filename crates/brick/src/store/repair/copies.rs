@@ -26,25 +26,40 @@ pub trait BrickDialer: Send + Sync + std::fmt::Debug {
 
 type Dialing = Arc<OnceCell<Result<Arc<dyn Fops>, Errno>>>;
 
+/// A brick's id, and the number of a snapshot of it.
+type Source = (String, Option<u64>);
+
 #[derive(Default)]
 pub(super) struct OtherCopies {
     pub(super) dialer: OnceLock<Arc<dyn BrickDialer>>,
-    /// By the brick's id, with the time at which each was begun.
-    connections: Mutex<HashMap<String, (Dialing, Instant)>>,
+    /// With the time at which each was begun.
+    connections: Mutex<HashMap<Source, (Dialing, Instant)>>,
 }
 
 impl OtherCopies {
-    pub(super) async fn read(&self, brick_id: &str, gfid: Gfid, range: &Range<u64>) -> Result<OtherCopy, Errno> {
+    /// A snapshot gives only bytes that fit its sums, or have none.
+    pub(super) async fn read(
+        &self,
+        (brick_id, snapshot): (&str, Option<u64>),
+        gfid: Gfid,
+        range: &Range<u64>,
+    ) -> Result<OtherCopy, Errno> {
         let dialer = self.dialer.get().ok_or(Errno::ENOTCONN)?;
         self.hang_up_old();
         let dialing = {
             let mut connections = self.connections.lock();
-            Arc::clone(&connections.entry(brick_id.to_owned()).or_insert_with(|| (Arc::default(), Instant::now())).0)
+            Arc::clone(
+                &connections
+                    .entry((brick_id.to_owned(), snapshot))
+                    .or_insert_with(|| (Arc::default(), Instant::now()))
+                    .0,
+            )
         };
         let (offset, size) = (range.start, (range.end - range.start) as u32);
-        let xdata = Some(Dict::new().with(keys::UNCHECKED, Value::Int(1)));
+        let xdata =
+            Some(Dict::new().with(if snapshot.is_some() { keys::DAMAGED } else { keys::UNCHECKED }, Value::Int(1)));
         let asking = async {
-            let brick = dialing.get_or_init(|| dialer.connect(brick_id, None)).await.clone()?;
+            let brick = dialing.get_or_init(|| dialer.connect(brick_id, snapshot)).await.clone()?;
             let request = Read { gfid, fd: Fd::ANONYMOUS, offset, size, flags: 0, xdata };
             brick.fop(&Context::internal(Pid::SELF_HEAL_DAEMON), request).await.map_err(|failure| failure.errno)
         };

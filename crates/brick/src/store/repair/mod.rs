@@ -5,11 +5,13 @@
 //! ```text
 //! copies   reads from the other bricks
 //! record   what is remembered of scrubs and damage
+//! saved    repairs what only snapshots have
 //! scrub    reads the whole brick, and tries failed repairs again
 //! ```
 
 mod copies;
 mod record;
+mod saved;
 mod scrub;
 
 use std::ops::Range;
@@ -177,7 +179,7 @@ impl StoreParts {
         let (until, opened) = match opening.await? {
             Some((covered, opened)) if covered.until > 0 || covered.has_wrong_size => (covered.until.max(1), opened),
             _ => {
-                self.repairs.record.lock().note_damage(gfid, String::new(), 0..u64::MAX, Vec::new());
+                self.repairs.record.lock().damaged.note(gfid, Default::default(), 0..u64::MAX, Vec::new());
                 return Ok(());
             }
         };
@@ -189,14 +191,15 @@ impl StoreParts {
             let found = self.blocking(move |brick| brick.tree.sums.find_damage(looked_at.file(), &seen, from)).await?;
             let left = if found.is_none() { found } else { self.mend(gfid, &part, found).await };
             is_whole &= left.is_none();
-            if !left.is_none() || self.repairs.record.lock().is_damaged(gfid) {
+            let is_known = self.repairs.record.lock().damaged.name_of(gfid).is_some();
+            if !left.is_none() || is_known {
                 let path = self.path_of(gfid).await;
-                let mut record = self.repairs.record.lock();
-                if !record.is_damaged(gfid) {
+                if !is_known {
                     tracing::error!(%gfid, path, ?left, "a file does not fit its checksums, and no other copy does");
                 }
-                record.note_damage(gfid, path.clone(), until..u64::MAX, Vec::new());
-                record.note_damage(gfid, path, part, left.blocks.into_iter().chain(left.end).collect());
+                let damaged = &mut self.repairs.record.lock().damaged;
+                damaged.note(gfid, (path.clone(), None), until..u64::MAX, Vec::new());
+                damaged.note(gfid, (path, None), part, left.blocks.into_iter().chain(left.end).collect());
             }
         }
         if is_whole { Ok(()) } else { Err(damaged()) }
@@ -219,7 +222,7 @@ impl StoreParts {
             if left.is_none() {
                 break;
             }
-            match self.repairs.copies.read(id, gfid, &wanted).await {
+            match self.repairs.copies.read((id, None), gfid, &wanted).await {
                 Ok(other) => {
                     others.push(other.clone());
                     left = self

@@ -10,6 +10,7 @@ use rangemap::RangeSet;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::tree::past::SavedFile;
 use crate::tree::sums::FOLDER;
 
 const FORMAT: u32 = 1;
@@ -18,11 +19,14 @@ const DAMAGED_MAX: usize = 10_000;
 const REPORTED_MAX: usize = 1000;
 const RANGES_MAX: usize = 32;
 
-/// Where a scrub goes on. It takes the files in the order of their gfids.
+/// Where a scrub goes on. It takes the living files in the order of their gfids, and then the saved ones.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct ScrubPlace {
     pub(super) gfid: u128,
     pub(super) offset: u64,
+    /// `None` among the living files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) saved: Option<SavedFile>,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -34,7 +38,38 @@ pub(super) struct ScrubRecord {
     pub(super) has_gaps: bool,
     repaired_blocks: u64,
     repaired_ms: Option<u64>,
-    damaged: BTreeMap<Uuid, DamagedFile>,
+    pub(super) damaged: DamageList,
+    /// In what only snapshots have.
+    #[serde(default)]
+    pub(super) damaged_saved: DamageList,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct DamageList(BTreeMap<Uuid, DamagedFile>);
+
+/// What a damaged file is called: its path, and the number of the snapshot that has that path.
+pub(super) type DamagedName = (String, Option<u64>);
+
+impl DamageList {
+    pub(super) fn name_of(&self, gfid: Gfid) -> Option<DamagedName> {
+        self.0.get(&Uuid::from_bytes(gfid.0)).map(|file| (file.path.clone(), file.snapshot))
+    }
+
+    /// Of the range `seen` of a file, exactly `left` is damaged now.
+    pub(super) fn note(&mut self, gfid: Gfid, (path, snapshot): DamagedName, seen: Range<u64>, left: Vec<Range<u64>>) {
+        let gfid = Uuid::from_bytes(gfid.0);
+        let mut ranges: RangeSet<u64> = self.0.remove(&gfid).into_iter().flat_map(|it| it.ranges).collect();
+        ranges.remove(seen);
+        ranges.extend(left.into_iter().filter(|range| !range.is_empty()));
+        let mut ranges: Vec<_> = ranges.into_iter().collect();
+        if let Some(end) = ranges.last().filter(|_| ranges.len() > RANGES_MAX).map(|last| last.end) {
+            ranges.truncate(RANGES_MAX);
+            ranges[RANGES_MAX - 1].end = end;
+        }
+        if !ranges.is_empty() && self.0.len() < DAMAGED_MAX {
+            self.0.insert(gfid, DamagedFile { gfid, path, ranges, snapshot });
+        }
+    }
 }
 
 fn path(root: &Path) -> PathBuf {
@@ -81,37 +116,17 @@ impl ScrubRecord {
         (self.repaired_blocks, self.repaired_ms) = (self.repaired_blocks + blocks, Some(now_ms));
     }
 
-    pub(super) fn is_damaged(&self, gfid: Gfid) -> bool {
-        self.damaged.contains_key(&Uuid::from_bytes(gfid.0))
-    }
-
-    /// Of the range `seen` of a file, exactly `left` is damaged now.
-    pub(super) fn note_damage(&mut self, gfid: Gfid, path: String, seen: Range<u64>, left: Vec<Range<u64>>) {
-        let gfid = Uuid::from_bytes(gfid.0);
-        let mut ranges: RangeSet<u64> = self.damaged.remove(&gfid).into_iter().flat_map(|it| it.ranges).collect();
-        ranges.remove(seen);
-        ranges.extend(left.into_iter().filter(|range| !range.is_empty()));
-        let mut ranges: Vec<_> = ranges.into_iter().collect();
-        if let Some(end) = ranges.last().filter(|_| ranges.len() > RANGES_MAX).map(|last| last.end) {
-            ranges.truncate(RANGES_MAX);
-            ranges[RANGES_MAX - 1].end = end;
-        }
-        if !ranges.is_empty() && self.damaged.len() < DAMAGED_MAX {
-            self.damaged.insert(gfid, DamagedFile { gfid, path, ranges });
-        }
-    }
-
-    pub(super) fn damaged(&self) -> Vec<DamagedFile> {
-        self.damaged.values().cloned().collect()
+    pub(super) fn all_damaged(&self) -> impl Iterator<Item = &DamagedFile> {
+        self.damaged.0.values().chain(self.damaged_saved.0.values())
     }
 
     pub(super) fn summary(&self) -> DamageSummary {
         let Self { repaired_blocks, repaired_ms, .. } = *self;
-        DamageSummary { repaired_blocks, repaired_ms, damaged_files: self.damaged.len() as u64 }
+        DamageSummary { repaired_blocks, repaired_ms, damaged_files: self.all_damaged().count() as u64 }
     }
 
     pub(super) fn report(&self) -> ScrubReport {
-        let damaged = self.damaged.values().take(REPORTED_MAX).cloned().collect();
+        let damaged = self.all_damaged().take(REPORTED_MAX).cloned().collect();
         ScrubReport { running: self.running.map(|(pass, _)| pass), last: self.last, damage: self.summary(), damaged }
     }
 }

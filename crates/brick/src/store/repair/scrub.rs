@@ -1,7 +1,7 @@
 //! The scrub: compares every file on the disk with its sums, and makes the sums that are missing.
 
 use std::ops::Range;
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -16,6 +16,7 @@ use super::record::{ScrubPlace, ScrubRecord};
 use crate::store::Store;
 use crate::store::brick::StoreParts;
 use crate::tree::handle_path::{HandlePath, parse_gfid};
+use crate::tree::past::SavedFile;
 use crate::tree::resolve::is_regular;
 use crate::tree::sums::{ROW_BYTES, ReadFrom, SummedFile};
 
@@ -34,7 +35,7 @@ const IN_FOLDER_BITS: u32 = 112;
 struct ScrubWalk {
     pass: ScrubPass,
     place: ScrubPlace,
-    /// The gfids from the place on that are in its folder, the last first. `None`: it is not listed yet.
+    /// The gfids from the place on that are in its folder, or have saved files, the last first. `None`: it is not listed yet.
     listed: Option<Vec<u128>>,
     has_ended: bool,
 }
@@ -82,14 +83,22 @@ impl Store {
 
     async fn retry_damaged(&self) {
         loop {
-            let (began, damaged) = (Instant::now(), self.brick.repairs.record.lock().damaged());
-            for (gfid, range) in
-                damaged.into_iter().flat_map(|it| it.ranges.into_iter().map(move |range| (it.gfid, range)))
-            {
-                // The record has the outcome.
-                drop(self.brick.repair(Gfid(gfid.into_bytes()), range, ReadFrom::Disk).await);
+            let began = Instant::now();
+            let damaged: Vec<_> = self.brick.repairs.record.lock().all_damaged().cloned().collect();
+            for file in damaged {
+                for range in file.ranges {
+                    self.repair(Gfid(file.gfid.into_bytes()), range, file.snapshot.is_some()).await;
+                }
             }
             tokio::time::sleep(RETRY_EVERY.max(began.elapsed().min(RETRY_EVERY) * RETRY_RESTS)).await;
+        }
+    }
+
+    /// The record has the outcome.
+    async fn repair(&self, gfid: Gfid, range: Range<u64>, is_saved: bool) {
+        match is_saved {
+            true => drop(self.brick.repair_saved(gfid, range, ReadFrom::Disk).await),
+            false => drop(self.brick.repair(gfid, range, ReadFrom::Disk).await),
         }
     }
 
@@ -115,7 +124,9 @@ impl Store {
             if is_used() {
                 tokio::time::sleep(began.elapsed().min(STEP * 10) * rests(throttle)).await;
             }
-            next.pass.millionths = (((next.place.gfid >> 64) * 1_000_000) >> 64) as u32;
+            // The number of saved files is not known beforehand, so they take the last percent.
+            let (start, span) = if next.place.saved.is_some() { (990_000, 10_000) } else { (0, 990_000) };
+            next.pass.millionths = start + (((next.place.gfid >> 64) * span) >> 64) as u32;
             (next.pass.took_ms, next.pass.at_ms) = (pass.took_ms + began.elapsed().as_millis() as u64, now_ms());
             let mut record = repairs.record.lock();
             // Otherwise the admin has begun another pass meanwhile.
@@ -145,7 +156,7 @@ impl Store {
             return walk;
         };
         if let Some((gfid, range)) = suspect {
-            drop(self.brick.repair(gfid, range, ReadFrom::Disk).await);
+            self.repair(gfid, range, walk.place.saved.is_some()).await;
         }
         walk
     }
@@ -182,7 +193,8 @@ impl ScrubWalk {
     fn step(&mut self, brick: &StoreParts) -> Option<(Gfid, Range<u64>)> {
         let until = Instant::now() + STEP;
         while !self.has_ended && Instant::now() < until {
-            let Some(gfid) = self.next_file(brick) else { continue };
+            let next = if self.place.saved.is_some() { self.next_saved_file(brick) } else { self.next_file(brick) };
+            let Some(gfid) = next else { continue };
             match self.scrub_file(brick, gfid, until) {
                 Ok(Some(range)) => return Some((gfid, range)),
                 Ok(None) => {}
@@ -191,18 +203,52 @@ impl ScrubWalk {
                         tracing::warn!(%gfid, %errno, "the scrub skips a file");
                         self.pass.skipped += 1;
                     }
-                    self.go_to(self.place.gfid.checked_add(1));
+                    self.leave_file();
                 }
             }
         }
         None
     }
 
+    fn leave_file(&mut self) {
+        match self.place.saved {
+            Some(saved) => self.place = ScrubPlace { offset: 0, saved: Some(saved.successor()), ..self.place },
+            None => self.go_to(self.place.gfid.checked_add(1)),
+        }
+    }
+
     /// `None`: beyond the last gfid.
     fn go_to(&mut self, gfid: Option<u128>) {
-        let next = gfid.unwrap_or(u128::MAX);
-        self.listed.take_if(|_| next >> IN_FOLDER_BITS != self.place.gfid >> IN_FOLDER_BITS);
-        (self.place, self.has_ended) = (ScrubPlace { gfid: next, offset: 0 }, gfid.is_none());
+        let (here, is_in_past) = (self.place.gfid, self.place.saved.is_some());
+        self.listed
+            .take_if(|_| !is_in_past && gfid.is_none_or(|next| next >> IN_FOLDER_BITS != here >> IN_FOLDER_BITS));
+        let saved = (is_in_past || gfid.is_none()).then(SavedFile::default);
+        (self.place, self.has_ended) =
+            (ScrubPlace { gfid: gfid.unwrap_or(0), offset: 0, saved }, is_in_past && gfid.is_none());
+    }
+
+    /// Moves the place to the next saved file of its inode. `None` if it has moved to the next inode instead.
+    fn next_saved_file(&mut self, brick: &StoreParts) -> Option<Gfid> {
+        let (here, past) = (self.place, &brick.tree.past);
+        let listed = self.listed.get_or_insert_with(|| {
+            let gfids = past.gfids_with_saved_files().inspect_err(|_| self.pass.skipped += 1).unwrap_or_default();
+            gfids.into_iter().rev().map(|gfid| u128::from_be_bytes(gfid.0)).collect()
+        });
+        while listed.pop_if(|gfid| *gfid < here.gfid).is_some() {}
+        let (next, gfid) = (listed.last().copied(), Gfid(here.gfid.to_be_bytes()));
+        if next != Some(here.gfid) {
+            self.go_to(next);
+            return None;
+        }
+        let files = past.saved_files(gfid).inspect_err(|_| self.pass.skipped += 1).unwrap_or_default();
+        let saved = files.into_iter().map(Some).find(|saved| *saved >= here.saved).flatten();
+        match saved {
+            None => self.go_to(here.gfid.checked_add(1)),
+            Some(_) => {
+                self.place = ScrubPlace { offset: if saved == here.saved { here.offset } else { 0 }, saved, ..here }
+            }
+        }
+        saved.map(|_| gfid)
     }
 
     /// Moves the place to the next handle in its folder. `None` if it has moved to the next folder instead.
@@ -222,7 +268,8 @@ impl ScrubWalk {
         while listed.pop_if(|gfid| *gfid < here).is_some() {}
         match listed.last().copied() {
             Some(next) => {
-                self.place = ScrubPlace { gfid: next, offset: if next == here { self.place.offset } else { 0 } };
+                self.place =
+                    ScrubPlace { gfid: next, offset: if next == here { self.place.offset } else { 0 }, saved: None };
                 Some(Gfid(next.to_be_bytes()))
             }
             None => {
@@ -234,11 +281,8 @@ impl ScrubWalk {
 
     /// Goes on with the file at the place. Returns a range that seems damaged.
     fn scrub_file(&mut self, brick: &StoreParts, gfid: Gfid, until: Instant) -> Result<Option<Range<u64>>> {
-        let (sums, root, handle) = (&brick.tree.sums, brick.tree.root_fd(), HandlePath::new(gfid));
-        if !is_regular(&at::stat(root, handle.as_bytes())?) {
-            return Err(Errno::ENOENT);
-        }
-        let open = |flags| at::open(root, handle.as_bytes(), flags | OpenFlags::NOATIME | OpenFlags::NONBLOCK, 0);
+        let (sums, saved) = (&brick.tree.sums, self.place.saved);
+        let open = |flags| open_file(brick, gfid, saved, flags);
         let direct = open(OpenFlags::DIRECT).or_else(|_| open(OpenFlags::RDONLY))?;
         let file = SummedFile { gfid, fd: direct.as_fd() };
         let mut covered = sums.coverage(file)?;
@@ -262,7 +306,7 @@ impl ScrubWalk {
                 // Writers of the file need not wait for the disk then.
                 file::read_at(cached.as_fd(), start, (covered.size - start).min(ROW_BYTES) as usize)?;
             }
-            let _serial = inode.serialise();
+            let (_serial, _records) = (inode.serialise(), saved.map(|_| inode.past()));
             covered = sums.extend(SummedFile { gfid, fd: cached.as_fd() })?;
             (self.place.offset, self.pass.bytes) =
                 (covered.until, self.pass.bytes + covered.until.saturating_sub(start));
@@ -270,8 +314,19 @@ impl ScrubWalk {
                 return Ok(None);
             }
         }
-        self.pass.files += 1;
-        self.go_to(self.place.gfid.checked_add(1));
+        self.pass.files += u64::from(saved.is_none());
+        self.leave_file();
         Ok(None)
+    }
+}
+
+/// ENOENT if it is no regular file.
+fn open_file(brick: &StoreParts, gfid: Gfid, saved: Option<SavedFile>, flags: OpenFlags) -> Result<OwnedFd> {
+    let (root, handle, flags) =
+        (brick.tree.root_fd(), HandlePath::new(gfid), flags | OpenFlags::NOATIME | OpenFlags::NONBLOCK);
+    match saved {
+        Some(saved) => brick.tree.past.open_saved(gfid, saved, flags),
+        None if is_regular(&at::stat(root, handle.as_bytes())?) => at::open(root, handle.as_bytes(), flags, 0),
+        None => Err(Errno::ENOENT),
     }
 }

@@ -193,6 +193,12 @@ impl Epoch {
         unless_missing(at::rename(self.fd(), &path, to.fd(), &path))?.map_or(Ok(()), |()| to.note(kind, gfid))
     }
 
+    /// Opens the file with the contents of an [`RecordKind::End`] or of [`RecordKind::Ranges`]. ENOENT if there is none.
+    pub(super) fn open_contents(&self, kind: RecordKind, gfid: Gfid, flags: OpenFlags) -> Result<OwnedFd> {
+        let path = if kind == RecordKind::End { kind.path(gfid) } else { kind.path_in(gfid, DATA) };
+        if is_regular(&at::stat(self.fd(), &path)?) { at::open(self.fd(), &path, flags, 0) } else { Err(Errno::ENOENT) }
+    }
+
     fn drop_sums(&self, kind: RecordKind, gfid: Gfid) {
         match kind {
             RecordKind::End => self.sums.end_file(gfid, Loc::At(self.fd(), &kind.path(gfid))),

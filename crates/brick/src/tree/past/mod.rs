@@ -11,6 +11,7 @@
 //! merging   what becomes of the records of a deleted snapshot
 //! telling   answers about the time between two snapshots; `links` finds an inode's names for them
 //! healing   copies a snapshot from another brick
+//! saved_files  the files that hold saved contents, for scrubs and repairs
 //! space     what deleting a snapshot would free
 //! ```
 //!
@@ -26,6 +27,7 @@ mod links;
 mod merging;
 mod reading;
 mod record;
+mod saved_files;
 mod saving;
 mod space;
 mod telling;
@@ -50,6 +52,7 @@ pub(crate) use links::LinkFinder;
 pub(crate) use merging::merge_deleted;
 pub(crate) use reading::Moment;
 pub(crate) use record::{InodeRecord, is_saved_xattr};
+pub(crate) use saved_files::SavedFile;
 pub(crate) use saving::Saved;
 pub(crate) use space::{measure, measured_bytes};
 pub(crate) use telling::Teller;
