@@ -47,6 +47,10 @@ impl Share {
         self.nodes[at].contains(&Some(self.node))
     }
 
+    pub(super) fn have_a_host_in_common(&self, one: SubvolId, other: SubvolId) -> bool {
+        self.nodes[one].iter().any(|node| node.is_some() && self.nodes[other].contains(node))
+    }
+
     /// Whether this node finishes the directory, when no file in it has to move.
     pub(super) fn keeps(&self, directory: Gfid) -> bool {
         let nodes = self.nodes.iter().flat_map(|(_, nodes)| nodes.iter().flatten().copied());

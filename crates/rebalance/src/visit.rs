@@ -479,6 +479,12 @@ impl OneFile {
             links: stat.nlink,
             // The mover checks for locks itself, because they may change until then.
             is_locked: false,
+            stays_on_a_host: self
+                .crawl
+                .owners
+                .share(&self.crawl.volume.subvolumes)
+                .await
+                .have_a_host_in_common(self.at, self.hashed),
         };
         let (source, target) = tokio::join!(self.usage(self.at), self.usage(self.hashed));
         match moves::decide(&file, &order, source, target) {

@@ -14,6 +14,8 @@ pub struct File {
     pub links: u32,
     /// POSIX locks are held on it.
     pub is_locked: bool,
+    /// Its two subvolumes have a host in common.
+    pub stays_on_a_host: bool,
 }
 
 /// What the rebalance was asked for.
@@ -51,6 +53,8 @@ pub enum MoveDecision {
 /// Subvolumes whose free space differs by no more than this are equally full; GlusterFS compares whole percents, too.
 /// Otherwise a rebalance would leave its last files behind, only because the other half of the files came first.
 const EVEN_PERCENT: f64 = 1.0;
+/// The default reserve is 1 % of a disk, which is at least this part of each of two bricks on it.
+const BORROWED_PART: u64 = 50;
 
 /// Decides whether one file moves. An unknown usage (`None`) never prevents a move.
 pub fn decide(file: &File, order: &Order, source: Option<Usage>, target: Option<Usage>) -> MoveDecision {
@@ -69,7 +73,12 @@ pub fn decide(file: &File, order: &Order, source: Option<Usage>, target: Option<
         free_bytes,
         ..target
     });
-    let Some(after) = after else { return MoveDecision::Skip(Skip::NoRoom) };
+    let Some(after) = after else {
+        // Two subvolumes on one full disk: the move frees what it takes, and borrows from the brick's reserve meanwhile.
+        let shares_the_lack = file.stays_on_a_host && source.is_some_and(|source| source.free_bytes < file.size_bytes);
+        let may_borrow = order.force && shares_the_lack && file.size_bytes <= target.size_bytes / BORROWED_PART;
+        return if may_borrow { MoveDecision::Move { to: file.hashed } } else { MoveDecision::Skip(Skip::NoRoom) };
+    };
     if !order.force && !order.leaves {
         if after.is_full(&order.limits) {
             return MoveDecision::Skip(Skip::NoRoom);
@@ -92,7 +101,14 @@ fn percent(part: u64, whole: u64) -> f64 {
 mod tests {
     use super::*;
 
-    const FILE: File = File { hashed: SubvolId(1), cached: SubvolId(0), size_bytes: 10, links: 1, is_locked: false };
+    const FILE: File = File {
+        hashed: SubvolId(1),
+        cached: SubvolId(0),
+        size_bytes: 10,
+        links: 1,
+        is_locked: false,
+        stays_on_a_host: false,
+    };
 
     fn order() -> Order {
         Order { force: false, leaves: false, limits: SpaceLimits::default() }
@@ -105,6 +121,18 @@ mod tests {
             free_inodes_percent: 100.0,
             size_bytes: 1000,
         })
+    }
+
+    #[test]
+    fn force_moves_a_small_file_between_two_subvolumes_of_one_full_disk() {
+        let (shared, forced) = (File { stays_on_a_host: true, ..FILE }, Order { force: true, ..order() });
+        assert_eq!(decide(&shared, &forced, free(0), free(0)), MoveDecision::Move { to: SubvolId(1) });
+        let large = File { size_bytes: 21, ..shared };
+        for (file, order, source) in
+            [(shared, order(), 0), (FILE, forced, 0), (large, forced, 0), (shared, forced, 500)]
+        {
+            assert_eq!(decide(&file, &order, free(source), free(0)), MoveDecision::Skip(Skip::NoRoom));
+        }
     }
 
     #[test]
