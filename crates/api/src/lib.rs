@@ -9,6 +9,7 @@ pub mod access;
 pub mod bitrot;
 pub mod brick;
 pub mod error;
+pub mod growth;
 pub mod heal;
 pub mod history;
 pub mod metrics;
@@ -19,6 +20,7 @@ pub mod profile;
 pub mod quota;
 pub mod rebalance;
 pub mod snapshot;
+pub mod spares;
 pub mod status;
 pub mod volume;
 

@@ -13,6 +13,7 @@ use crate::pool::Outdated;
 use crate::quota::FillingFolder;
 use crate::rebalance::Progress;
 use crate::snapshot::{PastReport, ScheduleFailures, SnapshotSummary};
+use crate::spares::{LeaderReport, SpareList, SpareReport};
 use crate::volume::{BrickRef, VolumePhase};
 
 /// Asks for the pool's status. Any member can answer, and reports the members that it cannot reach.
@@ -30,6 +31,8 @@ pub struct PoolStatus {
     pub findings: Vec<Finding>,
     pub nodes: Vec<Node>,
     pub volumes: Vec<VolumeSummary>,
+    #[serde(default)]
+    pub spares: SpareList,
 }
 
 impl PoolStatus {
@@ -152,6 +155,9 @@ pub struct BrickSummary {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<Disk>,
     pub rates: Rates,
+    /// `None` without checksums, and while it does not serve.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<DamageSummary>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -245,6 +251,11 @@ pub struct NodeReport {
     /// The volumes that this node is restoring or cloning into.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restores: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spares: Vec<SpareReport>,
+    /// Empty from the other members.
+    #[serde(default)]
+    pub leader: LeaderReport,
 }
 
 /// Why a member is not reached.
@@ -289,6 +300,12 @@ pub struct BrickReport {
     /// Another brick of its set lacks a change that this one has.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accuses: bool,
+    /// The brick is known not to be in the course of being filled.
+    #[serde(default)]
+    pub is_whole: bool,
+    /// The brick's process has ended for a failure of its disk, and had no change then that another brick lacked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_ended_clean: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub filling: Vec<FillingFolder>,
     /// `None`: no brick has told it.

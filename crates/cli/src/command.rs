@@ -7,9 +7,11 @@ use std::path::PathBuf;
 use clap::{CommandFactory, Parser};
 
 use mortar_api::bitrot::{ChangeBitrot, Scrub};
+use mortar_api::growth::{FollowGrowth, Grow};
 use mortar_api::heal::{HealAction, Rule};
 use mortar_api::pool::ReplaceNode;
 use mortar_api::quota::{ChangeQuota, GetSizes, ListLimits};
+use mortar_api::spares::ChangeSpares;
 use mortar_api::volume::{BrickRef, ClearLocks, Create, RotateLogs};
 
 use crate::access::AccessCommand;
@@ -126,6 +128,10 @@ pub enum Command {
         volume: Option<String>,
     },
     Growth(Growth),
+    Grow(Grow),
+    FollowGrowth(FollowGrowth),
+    ListSpares,
+    ChangeSpares(ChangeSpares),
     Access(AccessCommand),
     ClearLocks(ClearLocks),
     RotateLogs(RotateLogs),
@@ -138,6 +144,14 @@ pub enum Command {
 }
 
 impl Command {
+    /// Whether it stands among GlusterFS's commands, but has neither its text nor its XML.
+    pub(crate) const fn is_only_mortars(&self) -> bool {
+        matches!(
+            self,
+            Self::Access(_) | Self::Grow(_) | Self::FollowGrowth(_) | Self::ListSpares | Self::ChangeSpares(_)
+        )
+    }
+
     /// Sets `force` on the commands where it only overrides warnings.
     pub(crate) fn insist(&mut self) {
         match self {
@@ -256,7 +270,7 @@ pub fn parse(words: &[String], roles: bool) -> Result<Invocation, Misuse> {
             | Invocation::Explain(_)
             | Invocation::Command(Command::PoolStatus | Command::PoolTop { .. }),
         ) if !roles => Err(Misuse::UnknownWord { word: words.first().cloned().unwrap_or_default(), position: 0 }),
-        Ok(Invocation::Command(Command::Access(_))) if !roles => {
+        Ok(Invocation::Command(command)) if !roles && command.is_only_mortars() => {
             let position = usize::from(!"client".starts_with(&words[0]));
             Err(Misuse::UnknownWord { word: words[position].clone(), position })
         }

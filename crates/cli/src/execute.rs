@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use mortar_api::access::{AuditTrail, ClientList, DueKeys, Invited, ServedHost};
 use mortar_api::bitrot::ScrubStatus;
 use mortar_api::brick::Removal;
+use mortar_api::growth::{GrowthPlan, GrowthReport};
 use mortar_api::heal::{
     BrickCrawls, BrickPending, GetHealInfo, GetHealProgress, Heal, NodeProgress, Settle, Settled, Statistics, Verified,
     Verify,
@@ -15,6 +16,7 @@ use mortar_api::profile::{BrickProfile, BrickTop, Profile, Top};
 use mortar_api::quota::{LimitList, Sizes};
 use mortar_api::rebalance::{self, Started};
 use mortar_api::snapshot::{ChangeList, CopiedSnapshot, SnapshotList, SnapshotSettings};
+use mortar_api::spares::{ListSpares, SpareList};
 use mortar_api::status::{GetPoolStatus, PoolStatus};
 use mortar_api::volume::{
     Changed, Delete, Get, GetSpec, GetVolumeStatus, Info, Names, OptionHelp, OptionValue, Reset, Set, Start, Stop,
@@ -44,6 +46,9 @@ pub enum Answer {
     OptionHelp(BTreeMap<String, String>),
     Pending(Vec<BrickPending>),
     Removal(Removal),
+    GrowthPlan(GrowthPlan),
+    Growth(GrowthReport),
+    Spares(SpareList),
     Started(Started),
     Rebalance(rebalance::RebalanceReport),
     Settled(Vec<Settled>),
@@ -163,6 +168,13 @@ pub async fn execute(client: &Client, command: &Command) -> Result<Answer, CallE
             Answer::Pending(client.call(&GetHealInfo { volume: name }).await?)
         }
         Command::Growth(growth) => grow(client, &growth).await?,
+        Command::Grow(grow) => Answer::GrowthPlan(client.call(&grow).await?),
+        Command::FollowGrowth(follow) => Answer::Growth(client.call(&follow).await?),
+        Command::ListSpares => Answer::Spares(client.call(&ListSpares {}).await?),
+        Command::ChangeSpares(change) => {
+            client.call(&change).await?;
+            Answer::Done
+        }
         Command::Access(access) => crate::access::execute(client, &access).await?,
         Command::ClearLocks(clear) => Answer::Names(client.call(&clear).await?),
         Command::RotateLogs(rotate) => {

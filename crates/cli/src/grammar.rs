@@ -167,6 +167,15 @@ pub enum Pool {
     /// Put a new machine in the place of a member that is lost for good
     #[command(override_usage = "pool replace-node <HOSTNAME> [<NEW-HOSTNAME>] [force] [accept-loss]")]
     ReplaceNode { host: String, words: Vec<String> },
+    /// Folders in which the pool makes a new brick by itself when one is lost
+    #[command(
+        override_usage = "pool spare {add <HOST:/DIR> [force] | remove <HOST:/DIR> | list | wait {disk|host} <TIME>}",
+        after_help = "wait sets how long after the failure of a disk (60s) or the loss of a host (30m) its bricks are replaced."
+    )]
+    Spare { words: Vec<String> },
+    /// Keep the pool from replacing and moving bricks by itself, while you work on hosts or disks
+    #[command(override_usage = "pool maintenance {on|off}")]
+    Maintenance { state: String },
     /// Save the configuration to a file, which holds the pool's keys; `mortard --restore` brings it back
     #[command(override_usage = "pool save <FILE>")]
     Save { file: std::path::PathBuf },
@@ -259,6 +268,12 @@ pub enum Volume {
         override_usage = "volume add-brick <VOLNAME> [<replica> <COUNT> [arbiter <COUNT>]] <NEW-BRICK> ... [force]"
     )]
     AddBrick { name: String, words: Vec<String> },
+    /// Grow onto one more server or disk, or several: show the plan, and carry it out while applications work
+    #[command(
+        override_usage = "volume grow <VOLNAME> {<HOST:/DIR> ... [force] [dry-run] | status | watch | pause | resume | stop}",
+        after_help = "Name a folder on each new disk. The new bricks are made in it, and beside the present ones."
+    )]
+    Grow { name: String, words: Vec<String> },
     /// Move everything off bricks, then let them go
     #[command(
         override_usage = "volume remove-brick <VOLNAME> [replica <COUNT>] <BRICK> ... <start|stop|status|commit|force>",

@@ -1,14 +1,16 @@
-//! The words that grow and shrink a volume: `add-brick`, `remove-brick`, `replace-brick`, `reset-brick`, `rebalance`
+//! The words that grow and shrink a volume: `grow`, `add-brick`, `remove-brick`, `replace-brick`, `reset-brick`, `rebalance`
 //! (GlusterFS `cli/src/cli-cmd-parser.c`, `cli-cmd-volume.c`). An `Err` is what is printed before the usage line; empty:
 //! the usage only.
 
 use mortar_api::brick::{
     Add, RemoveCommit, RemoveStart, RemoveStatus, RemoveStop, Replace, ResetCommit, ResetStart, ResetStop,
 };
+use mortar_api::growth::{FollowGrowth, Grow};
 use mortar_api::rebalance::{Control, GetRebalanceStatus, Mode, StartRebalance, Steer};
 use mortar_api::volume::BrickRef;
 use mortar_logic::pool::change::ChangeRefusal;
 
+use crate::Command;
 use crate::create::brick;
 
 /// The last word of a command by which the admin gives up changes that only the leaving bricks have.
@@ -42,6 +44,22 @@ pub(crate) fn add(volume: String, words: &[String]) -> Result<Growth, String> {
     }
     let bricks = bricks(words)?;
     Ok(Growth::Add(Add { volume, bricks, replica, arbiter: arbiter.unwrap_or(0), force }))
+}
+
+/// `FOLDER… [force] [dry-run]`, `status`, `pause`, `resume`, `stop`.
+pub(crate) fn grow(volume: String, words: &[String]) -> Result<Command, String> {
+    let control = match words {
+        [word] if word == "status" => None,
+        [word] if word == "pause" => Some(Control::Pause),
+        [word] if word == "resume" => Some(Control::Resume),
+        [word] if word == "stop" => Some(Control::Stop),
+        _ => {
+            let (words, dry_run) = without_last(words, "dry-run");
+            let (words, force) = without_last(words, "force");
+            return Ok(Command::Grow(Grow { volume, folders: bricks(words)?, force, dry_run }));
+        }
+    };
+    Ok(Command::FollowGrowth(FollowGrowth { volume, control }))
 }
 
 /// `[replica N] BRICK… start|stop|status|commit|force`.
@@ -143,7 +161,7 @@ fn count<'a>(words: &'a [String], word: &str) -> Result<(Option<u32>, &'a [Strin
     }
 }
 
-fn one(word: &str) -> Result<BrickRef, String> {
+pub(crate) fn one(word: &str) -> Result<BrickRef, String> {
     brick(word).map_err(|error| error.to_string())
 }
 

@@ -24,6 +24,7 @@ pub mod quota;
 pub mod run;
 mod shell;
 pub mod snapshot;
+mod spares;
 mod state;
 mod top;
 mod upgrade;

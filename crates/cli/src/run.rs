@@ -3,6 +3,7 @@
 use std::io::{IsTerminal as _, Write};
 use std::pin::Pin;
 
+use mortar_api::growth::Grow;
 use mortar_api::pool::Saved;
 use mortar_logic::terminal_text::visible_json;
 
@@ -170,7 +171,7 @@ pub(crate) const CLEAR: &str = "\x1b[H\x1b[2J";
 pub(crate) const LONG_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(7 * 24 * 3600);
 
 async fn perform(face: Face, globals: &Globals, command: &Command) -> Output {
-    if matches!(command, Command::Access(_)) && globals.format == Format::Xml {
+    if command.is_only_mortars() && globals.format == Format::Xml {
         return Output::fail("mortar: GlusterFS has no XML for this command; use --json", 2);
     }
     if !globals.script
@@ -200,6 +201,12 @@ async fn perform(face: Face, globals: &Globals, command: &Command) -> Output {
             .await
             .unwrap_or_else(|error| plain::failed(&error).visible());
     }
+    if let (Command::Grow(grow @ Grow { dry_run: false, .. }), false) = (command, globals.script) {
+        if globals.format != Format::Text {
+            return Output::fail("mortar: with --json, say 'dry-run' to look or --yes to grow", 2);
+        }
+        return grow_if_wanted(&client, grow).await.unwrap_or_else(|error| plain::failed(&error)).visible();
+    }
     if let Command::GetState(request) = command {
         return state::write(&client, request).await;
     }
@@ -217,6 +224,19 @@ async fn perform(face: Face, globals: &Globals, command: &Command) -> Output {
         };
     }
     output
+}
+
+/// Shows the plan, and asks.
+async fn grow_if_wanted(client: &Client, grow: &Grow) -> Result<Output, CallError> {
+    let plan = client.call(&Grow { dry_run: true, ..grow.clone() }).await?;
+    print(&Output::out(face::grow::plan(&grow.volume, &plan)).visible());
+    if !matches!(confirm("Begin?"), Ok(Reply::Yes)) {
+        return Ok(Output::out("Nothing is changed.\n"));
+    }
+    let begun = client.call(grow).await?;
+    let changed = (begun.steps != plan.steps)
+        .then(|| format!("The volume has changed meanwhile. {}", face::grow::plan(&grow.volume, &begun)));
+    Ok(Output::out(changed.unwrap_or_default() + &face::grow::begun(&grow.volume)))
 }
 
 /// Shows the pool's status repeatedly until the user interrupts it.
@@ -256,7 +276,7 @@ fn saved_to(file: &std::path::Path, saved: &Saved) -> Output {
 
 /// Replaces a final `watch` by `status`, for jobs that move files. Also returns whether it did.
 fn watched(mut words: Vec<String>) -> (Vec<String>, bool) {
-    let moves_files = words.get(1).is_some_and(|word| matches!(&word[..], "rebalance" | "remove-brick"));
+    let moves_files = words.get(1).is_some_and(|word| matches!(&word[..], "rebalance" | "remove-brick" | "grow"));
     let last = words.last_mut().filter(|last| moves_files && *last == "watch");
     let watches = last.map(|last| "status".clone_into(last)).is_some();
     (words, watches)
@@ -269,8 +289,11 @@ async fn watch(globals: &Globals, command: &Command) -> Output {
     let clear = if std::io::stdout().is_terminal() { CLEAR } else { "" };
     loop {
         let result = execute(&client, command).await;
-        let goes_on =
-            matches!(&result, Ok(Answer::Rebalance(status)) if !face::gluster_growth::overall(status).is_final());
+        let goes_on = match &result {
+            Ok(Answer::Rebalance(status)) => !face::gluster_growth::overall(status).is_final(),
+            Ok(Answer::Growth(report)) => !report.state.is_final(),
+            _ => false,
+        };
         let mut output = word(Face::Mortar, globals.format, command, &result);
         output.stdout.insert_str(0, clear);
         if !goes_on {

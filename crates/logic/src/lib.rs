@@ -5,6 +5,7 @@ pub mod busy_poll;
 pub mod capacity;
 pub mod changes;
 pub mod distribute;
+pub mod growth;
 pub mod guard;
 pub mod heal;
 pub mod health;

@@ -70,6 +70,16 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
+/// A time for people, in the two largest units that say enough: `45 s`, `12 min`, `3 h 20 min`, `4 days`.
+pub fn duration(seconds: u64) -> String {
+    match seconds {
+        0..90 => format!("{seconds} s"),
+        90..5400 => format!("{} min", seconds.div_ceil(60)),
+        5400..129_600 => format!("{} h {} min", seconds / 3600, seconds / 60 % 60),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

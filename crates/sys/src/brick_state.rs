@@ -36,6 +36,12 @@ pub fn age_file(brick: &Path) -> PathBuf {
     brick.join(".glusterfs/mortar-age")
 }
 
+/// A file beside the brick's `control` socket, because its disk can no longer be written: the brick's process has ended for
+/// a failure of the disk while it accused no other brick. The next process removes the file before it serves.
+pub fn clean_end_file(control: &Path) -> PathBuf {
+    control.with_extension("clean")
+}
+
 /// Why a brick's contents are set aside, as the text of `mortar-joins`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Joining {

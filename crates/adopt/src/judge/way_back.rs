@@ -30,7 +30,10 @@ pub fn findings(files: &Files, state: &PoolConfig, node: Uuid) -> Vec<Finding> {
                 format!("Copy what you need from them, then run: mortar snapshot delete volume {}", volume.name);
             obstacles.push(Finding::new(Verdict::Stop, Topic::Snapshot, of_volume(volume), text).advise(advice));
         }
-        if volume.scrub_settings().is_some() {
+        if volume.has_unasked_checksums() {
+            let text = "Its checksums will be turned off, because GlusterFS does not keep them.";
+            found.push(Finding::new(Verdict::Note, Topic::Option, of_volume(volume), text));
+        } else if volume.scrub_settings().is_some() {
             let text = "GlusterFS would change its files and leave their checksums.";
             let advice = format!("Run: mortar volume bitrot {} disable", volume.name);
             obstacles.push(Finding::new(Verdict::Stop, Topic::Option, of_volume(volume), text).advise(advice));

@@ -226,6 +226,8 @@ pub(super) fn volume(files: &Files, name: &str, node: Uuid, peers: &[SitePeer]) 
         task: removal,
         limits: Vec::new(),
         snapshots: Default::default(),
+        growth: None,
+        has_checksums_by_default: false,
     };
     let quota_version = info.optional("quota-version")?.unwrap_or(0);
     Ok(SiteVolume { volume, unserved: unserved(&info)?, ports, task, quota_version })
@@ -265,6 +267,7 @@ fn brick(lines: &Lines<'_>, layout: VolumeLayout, index: u32, peers: &[SitePeer]
         arbiter: matches!(layout, VolumeLayout::Replicate { replica, arbiter: 1 } if index % replica == replica - 1),
         decommissioned: lines.optional::<u32>("decommissioned")?.is_some_and(|flag| flag != 0),
         reset: false,
+        is_being_replaced: false,
         host,
         path,
     })

@@ -193,6 +193,13 @@ async fn serve(options: &Options, mut brick_options: BrickOptions, control: &Han
     }));
 
     let running = Running::start(&brick_options)?;
+    let clean_end = options.control.as_deref().map(mortar_sys::brick_state::clean_end_file);
+    if let Some(path) = &clean_end
+        && let Err(source) = std::fs::remove_file(path)
+        && source.kind() != io::ErrorKind::NotFound
+    {
+        return Err(RunError::Control { path: path.clone(), source });
+    }
     let brick = Arc::clone(&running.brick);
     tokio::spawn(Arc::clone(&running.store).commit_in_time(move |age| brick.announce_backlog(age)));
     tokio::spawn(running.stack.clone().recall_near_limits());
@@ -240,6 +247,12 @@ async fn serve(options: &Options, mut brick_options: BrickOptions, control: &Han
         }
     }
     server.shutdown().await;
+    // A change that reached this brick alone was acknowledged only after its entry in the index.
+    if let Some(path) = clean_end.filter(|_| end.is_err() && running.store.pending_count() == 0)
+        && let Err(error) = std::fs::write(&path, "")
+    {
+        tracing::warn!(%error, "the daemon is not told that the other bricks have every change");
+    }
     // A disk that has failed its check may hang, and the changes under way with it.
     let limit = if end.is_ok() { Duration::MAX } else { SHUTDOWN_TIMEOUT };
     if let Err(errno) = tokio::time::timeout(limit, running.barrier()).await.unwrap_or(Err(Errno::ETIMEDOUT)) {

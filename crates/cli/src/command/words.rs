@@ -14,7 +14,7 @@ use crate::grammar::{Peer, Pool, System, Top, Volume};
 use crate::growth::{self};
 use crate::plan;
 use crate::profile::{self};
-use crate::quota;
+use crate::{quota, spares};
 
 pub(super) fn command_of(top: Top) -> Result<Invocation, String> {
     let command = match top {
@@ -35,6 +35,8 @@ pub(super) fn command_of(top: Top) -> Result<Invocation, String> {
         Top::Pool(Pool::Recover) => Command::PoolRecover,
         Top::Pool(Pool::ReplaceNode { host, words }) => Command::PoolReplaceNode(replace_node(host, &words)?),
         Top::Pool(Pool::Save { file }) => Command::PoolSave { file },
+        Top::Pool(Pool::Spare { words }) => spares::spare(&words)?,
+        Top::Pool(Pool::Maintenance { state }) => spares::maintenance(&state)?,
         Top::Pool(Pool::Versions) => Command::PoolVersions,
         Top::Pool(Pool::Upgrade) => Command::PoolUpgrade,
         Top::Volume(volume) if matches!(*volume, Volume::Help { .. }) => return Ok(Invocation::Help(Topic::Volume)),
@@ -105,6 +107,7 @@ fn volume_command(volume: Volume) -> Result<Command, String> {
         Volume::Heal { name, words } => heal(name, &words)?,
         Volume::Verify { name } => Command::VolumeVerify { name },
         Volume::AddBrick { name, words } => Command::Growth(growth::add(name, &words)?),
+        Volume::Grow { name, words } => growth::grow(name, &words)?,
         Volume::RemoveBrick { name, words } => Command::Growth(growth::remove(name, &words)?),
         Volume::ReplaceBrick { name, words } => Command::Growth(growth::replace(name, &words)?),
         Volume::ResetBrick { name, words } => Command::Growth(growth::reset(name, &words)?),

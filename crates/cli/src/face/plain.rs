@@ -100,6 +100,13 @@ fn success(command: &Command, answer: &Answer) -> Output {
         (Command::ChangeQuota(change), _) => Output::out(quota::plain_change(change)),
         (Command::ListLimits(request), Answer::Limits(list)) => Output::out(quota::plain_list(request, list)),
         (Command::Snapshot(command), answer) => Output::out(snapshot::plain(command, answer)),
+        (Command::Grow(grow), Answer::GrowthPlan(plan)) => {
+            let end = if grow.dry_run { "Nothing is changed.\n".to_owned() } else { super::grow::begun(&grow.volume) };
+            Output::out(super::grow::plan(&grow.volume, plan) + &end)
+        }
+        (_, Answer::Growth(report)) => Output::out(super::grow::report(report)),
+        (_, Answer::Spares(list)) => Output::out(super::spares::list(list)),
+        (Command::ChangeSpares(change), _) => Output::out(super::spares::changed(change)),
         (Command::PoolRecover, _) => Output::out("This node is the whole pool now. Probe the others to add them.\n"),
         (Command::VolumeCreate(create), _) => {
             Output::out(format!("Volume {name} created. Start it: mortar volume start {name}\n", name = create.name))

@@ -60,7 +60,7 @@ pub(super) fn notes(warnings: &[String]) -> String {
     warnings.iter().map(|warning| format!("Note: {warning}\n")).collect()
 }
 
-fn progress(status: &RebalanceReport) -> String {
+pub(super) fn progress(status: &RebalanceReport) -> String {
     let mut rows = vec![row(&["NODE", "STATE", "MOVED", "SIZE", "LOOKED AT", "FAILED", "STAY", "RATE", "RUN", "LEFT"])];
     rows.extend(status.nodes.iter().map(|node| node_row(node, status.mode)));
     let mut text = table(&rows);

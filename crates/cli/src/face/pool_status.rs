@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use mortar_api::pool::PoolVersions;
 use mortar_api::snapshot::SnapshotSummary;
-use mortar_api::status::{Finding, PoolStatus, Severity, VolumeSummary};
+use mortar_api::status::{Finding, HealSummary, PoolStatus, Severity, VolumeSummary};
 use mortar_api::volume::VolumePhase;
 use mortar_logic::health::faults::{self, Fault};
 use mortar_logic::terminal_text::visible;
@@ -32,6 +32,9 @@ pub(super) fn render(status: &PoolStatus) -> Output {
     text.push_str(&(volumes(&status.volumes) + &snapshots(status)));
     text.push('\n');
     text.push_str(&nodes(status));
+    if !status.spares.spares.is_empty() {
+        text.push_str(&format!("\n{}", super::spares::rows(&status.spares)));
+    }
     Output { stdout: text, stderr: String::new(), code: exit_code(status) }
 }
 
@@ -125,14 +128,15 @@ fn started(volume: &VolumeSummary) -> Vec<String> {
     ]
 }
 
+pub(super) fn healing(heal: &HealSummary) -> String {
+    let rate = if heal.entries_per_s > 0 { format!(" at {}/s", heal.entries_per_s) } else { String::new() };
+    let left = heal.eta_s.map(|eta| format!(", {} left", seconds(eta))).unwrap_or_default();
+    format!("heals {}{rate}{left}", heal.pending)
+}
+
 /// Heal and rebalance, with their rate and time to go.
 fn work(volume: &VolumeSummary) -> String {
-    let mut work = Vec::new();
-    if let Some(heal) = volume.heal.as_ref().filter(|heal| heal.pending > 0) {
-        let rate = if heal.entries_per_s > 0 { format!(" at {}/s", heal.entries_per_s) } else { String::new() };
-        let left = heal.eta_s.map(|eta| format!(", {} left", seconds(eta))).unwrap_or_default();
-        work.push(format!("heals {}{rate}{left}", heal.pending));
-    }
+    let mut work: Vec<String> = volume.heal.iter().filter(|heal| heal.pending > 0).map(healing).collect();
     if let Some(job) = &volume.job {
         let how = if job.paused {
             " (paused)".to_owned()

@@ -1,5 +1,7 @@
 //! Numbers for people.
 
+pub(super) use mortar_logic::values::duration as seconds;
+
 /// Three digits and a binary unit: `1.24 GiB`.
 pub(super) fn bytes(bytes: f64) -> String {
     const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -26,16 +28,6 @@ pub(super) fn micros(us: u64) -> String {
         0..1000 => format!("{us} µs"),
         1000..1_000_000 => format!("{} ms", short(us as f64 / 1e3)),
         _ => format!("{} s", short(us as f64 / 1e6)),
-    }
-}
-
-/// The two largest units that say enough: `45 s`, `12 min`, `3 h 20 min`, `4 days`.
-pub(super) fn seconds(seconds: u64) -> String {
-    match seconds {
-        0..90 => format!("{seconds} s"),
-        90..5400 => format!("{} min", seconds.div_ceil(60)),
-        5400..129_600 => format!("{} h {} min", seconds / 3600, seconds / 60 % 60),
-        _ => format!("{} days", seconds / 86_400),
     }
 }
 

@@ -226,12 +226,13 @@ fn lost(observed: &Observation<'_>, volume: &Volume, set: &[Brick], there: &[boo
 }
 
 /// The quorum that clients of the volume use.
-fn quorum(volume: &Volume) -> Quorum {
+pub(super) fn quorum(volume: &Volume) -> Quorum {
     let bricks = volume.layout.set_len();
     let count = volume.option("cluster.quorum-count").and_then(|count| count.parse().ok());
     match volume.option("cluster.quorum-type") {
         Some("auto") => Quorum::Auto,
         Some("fixed") => Quorum::Fixed(count.unwrap_or(bricks)),
+        Some(fence::WITNESS) if bricks > 2 => Quorum::default_for(bricks),
         Some(_) => Quorum::None,
         None => Quorum::default_for(bricks),
     }

@@ -183,6 +183,24 @@ faults! {
         "It was paused, has failed on a node, or waits for a node or a brick that is away. Files stay where they are, and can be used \
          while their bricks serve. Bricks that are to leave may still hold data.\n\
          'mortar volume rebalance VOLUME status' says what waits. 'resume' ends a pause, 'start' goes on after a failure.";
+    GROWTH_WAITS = Warning "growth-waits", "The growth of a volume does not go on.",
+        "It was paused, a brick is down, or a step has failed and is tried again. The volume can be used, and has the bricks that it \
+         has got so far.\n\
+         'mortar volume grow VOLUME status' says what it waits for. 'resume' ends a pause, and 'stop' gives the other steps up.";
+    REPLACEMENT_DUE = Warning "replacement-due", "A lost brick is about to be replaced by a new one in a spare.",
+        "Its disk has failed, or its host has not answered for some time. The other bricks of its replica set will fill the new one. \
+         The old brick's files are left alone, and it is not served again.\n\
+         If the brick will come back, hold that back: 'mortar pool maintenance on'.";
+    REPLACEMENT_HELD = Warning "replacement-held", "A lost brick is not replaced, although the pool has spares.",
+        "The brick may have the only good copy of a file, no spare fits, or the pool is being worked on. The finding says which. The \
+         pool looks again every few seconds.\n\
+         Bring the brick back, or decide yourself: 'mortar volume replace-brick'.";
+    SPARE_UNFIT = Warning "spare-unfit", "A spare could not take a brick.",
+        "Its folder is missing or lies in a brick, or its disk is not mounted, read-only or failing.\n\
+         Mend that, or 'mortar pool spare remove HOST:/DIR' and add another one.";
+    MAINTENANCE = Warning "maintenance", "The pool is in maintenance, and changes no brick by itself.",
+        "Lost bricks are not replaced, and growths take no further step. Heals and rebalances go on.\n\
+         When the work is done: 'mortar pool maintenance off'.";
     REPLICAS_TOGETHER = Warning "replicas-together", "Copies of the same files are on one host.",
         "When this host fails, all its copies are away at once. The volume was made so with 'force'.\n\
          Move one of the bricks to another host: 'mortar volume replace-brick VOLUME OLD NEW commit force'. The volume goes on \

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use mortar_api::spares::SpareReport;
 use mortar_api::status::{
     BrickProcess, BrickReport, Disk, Finding, HealReport, NodeReport, PoolStatus, Rates, Trouble,
 };
 use uuid::Uuid;
 
 use super::{Observation, SeenMember, look};
+use crate::pool::spares::{Spare, SpareChange};
 use crate::pool::{
     Brick, Command, Member, NodePart, PoolConfig, Task, TaskMode, TaskState, Volume, VolumeLayout, VolumeState, apply,
 };
@@ -36,6 +38,7 @@ fn brick(number: u128) -> Brick {
         arbiter: false,
         decommissioned: false,
         reset: false,
+        is_being_replaced: false,
     }
 }
 
@@ -60,6 +63,8 @@ fn report() -> NodeReport {
         waiting: 0,
         doubts: Vec::new(),
         accuses: false,
+        is_whole: true,
+        has_ended_clean: false,
         filling: Vec::new(),
         past: None,
         damage: None,
@@ -95,6 +100,8 @@ impl Pool {
             task: None,
             limits: Vec::new(),
             snapshots: Default::default(),
+            growth: None,
+            has_checksums_by_default: false,
         };
         let state = PoolConfig {
             members: members.map(|member| (member.uuid, member)).collect(),
@@ -253,8 +260,30 @@ impl Pool {
     }
 
     pub(super) fn look(&self) -> PoolStatus {
+        look(&self.observed())
+    }
+
+    pub(super) fn observed(&self) -> Observation<'_> {
         let nodes = self.nodes.clone();
-        look(&Observation { state: &self.state, local: self.local, now_ms: 0, has_quorum: self.has_quorum, nodes })
+        Observation { state: &self.state, local: self.local, now_ms: 0, has_quorum: self.has_quorum, nodes }
+    }
+
+    pub(super) fn after(mut self, command: Command) -> Self {
+        apply(&mut self.state, command).expect("is accepted");
+        self
+    }
+
+    /// Gives the node an empty disk with the spare `/spare/bricks`. The node joins the pool if it is no member.
+    pub(super) fn spare_on(mut self, node: u128) -> Self {
+        let member = member(node);
+        let disk =
+            report().bricks.remove(0).disk.map(|it| Disk { mounted_at: "/spare".to_owned(), bytes_free: 1000, ..it });
+        let empty = NodeReport { bricks: Vec::new(), heals: Vec::new(), ..report() };
+        self.nodes.entry(member.uuid).or_insert_with(|| reporting(empty));
+        let (host, path, mounted_at) = (member.hostname.clone(), "/spare/bricks".to_owned(), "/spare".to_owned());
+        let spare = Spare { host, node: member.uuid, path: path.clone(), mounted_at, force: false };
+        let pool = self.after(Command::AddMember { member }).after(Command::ChangeSpares(SpareChange::Add { spare }));
+        pool.told(node, |report| report.spares.push(SpareReport { path, disk }))
     }
 
     pub(super) fn findings(&self) -> Vec<Finding> {

@@ -2,6 +2,8 @@
 //!
 //! [`faults`] is the table of all faults; each of the other files checks one subject. One cause makes one finding: a
 //! brick on an unreachable host is mentioned in the effect of the host's finding, and gets none of its own.
+//!
+//! [`replacement`] and [`growth`] also decide what the pool's leader does next, so the findings foretell just that.
 
 mod bricks;
 mod clients;
@@ -9,18 +11,22 @@ mod damage;
 mod disks;
 pub mod faults;
 mod folders;
+pub mod growth;
 mod heal;
 mod jobs;
 mod members;
 mod overview;
 mod pairs;
+pub mod replacement;
 mod snapshots;
+mod spares;
 
 #[cfg(test)]
 mod fixture;
 
 use std::collections::BTreeMap;
 
+use mortar_api::spares::LeaderReport;
 use mortar_api::status::{BrickReport, Finding, NodeReport, PoolStatus, Remedy, Trouble};
 use mortar_api::volume::BrickRef;
 use uuid::Uuid;
@@ -67,6 +73,8 @@ pub fn look(observed: &Observation<'_>) -> PoolStatus {
     findings.extend(pairs::find(observed));
     findings.extend(snapshots::find(observed));
     findings.extend(damage::find(observed));
+    findings.extend(spares::find(observed));
+    findings.extend(growth::find(observed));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     PoolStatus {
         by: observed.name_of(observed.local),
@@ -74,6 +82,7 @@ pub fn look(observed: &Observation<'_>) -> PoolStatus {
         findings,
         nodes: overview::nodes(observed),
         volumes: overview::volumes(observed),
+        spares: spares::list(observed),
     }
 }
 
@@ -107,9 +116,19 @@ impl Observation<'_> {
         self.state.volumes.values().filter(|volume| volume.state == VolumeState::Started)
     }
 
-    fn brick_report(&self, volume: &Volume, brick: &Brick) -> Option<&BrickReport> {
+    pub fn brick_report(&self, volume: &Volume, brick: &Brick) -> Option<&BrickReport> {
         let bricks = &self.report(brick.node)?.bricks;
         bricks.iter().find(|report| report.volume == volume.name && report.path == brick.path)
+    }
+
+    fn leader_reports(&self) -> impl Iterator<Item = &LeaderReport> {
+        self.reports().map(|(_, report)| &report.leader)
+    }
+
+    /// The brick's report, if it serves from a sound disk.
+    fn sound(&self, volume: &Volume, brick: &Brick) -> Option<&BrickReport> {
+        let serves = self.standing(volume, brick) == Standing::Serves;
+        self.brick_report(volume, brick).filter(|it| serves && it.disk.as_ref().is_some_and(|it| !disks::explains(it)))
     }
 
     /// Why the local member does not reach `node`. `None`: no trouble is known.

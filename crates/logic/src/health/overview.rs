@@ -47,6 +47,7 @@ fn of_volume(observed: &Observation<'_>, volume: &pool::Volume) -> VolumeSummary
             unknown: standing == Some(Standing::Unknown),
             disk: report.and_then(|report| report.disk.clone()),
             rates: report.map(|report| report.rates).unwrap_or_default(),
+            damage: report.and_then(|report| report.damage),
         }
     };
     let bricks: Vec<BrickSummary> = volume.bricks.iter().enumerate().map(of_brick).collect();
@@ -123,7 +124,7 @@ fn rates(bricks: &[BrickSummary]) -> Rates {
     }
 }
 
-fn heal(observed: &Observation<'_>, volume: &pool::Volume) -> Option<HealSummary> {
+pub(super) fn heal(observed: &Observation<'_>, volume: &pool::Volume) -> Option<HealSummary> {
     let reports = observed.reports().flat_map(|(_, report)| &report.heals).filter(|heal| heal.volume == volume.name);
     reports.map(|report| report.heal.clone()).reduce(|one, other| HealSummary {
         pending: one.pending.max(other.pending),

@@ -32,6 +32,13 @@ fn past<'a>(observed: &'a Observation<'_>, volume: &Volume, brick: &Brick) -> Op
     observed.brick_report(volume, brick)?.past.as_ref().filter(|_| !brick.arbiter)
 }
 
+/// Whether the brick at `index` is known to hold all snapshots of its set.
+pub(super) fn holds_all(observed: &Observation<'_>, volume: &Volume, index: usize) -> bool {
+    let (past, set) = (past(observed, volume, &volume.bricks[index]), index / volume.layout.set_len());
+    let mut wanted = volume.snapshots.kept.iter().filter(|snapshot| set < snapshot.sets);
+    wanted.all(|snapshot| past.is_some_and(|past| past.held.contains(&snapshot.number)))
+}
+
 fn missing(observed: &Observation<'_>, volume: &Volume) -> Vec<Finding> {
     let of_brick = |(index, brick): (usize, &Brick)| {
         let (held, set) = (&past(observed, volume, brick)?.held, index / volume.layout.set_len());

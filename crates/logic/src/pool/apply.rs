@@ -7,7 +7,7 @@ use super::command::{Applied, Command};
 use super::options::{self, Scope};
 use super::refusal::Refusal;
 use super::v1::{Member, NewVolume, PoolConfig, Volume, VolumeState, put};
-use super::{change, create, fence, quota, snapshot, validate, version};
+use super::{change, create, fence, growth, quota, snapshot, spares, validate, version};
 use crate::values::is_on;
 
 /// Applies a command; a refused one changes nothing.
@@ -58,7 +58,10 @@ fn carry_out(state: &mut PoolConfig, command: Command) -> Result<Applied, Refusa
             applied.inspect(|_| fence::follow_bricks(state, &request.volume))
         }
         Command::ReplaceBrick(request) => change::replace(state, &request).map(|volume| enter(state, volume)),
-        Command::StartReset(request) => change::start_reset(state, &request).map(|volume| enter(state, volume)),
+        Command::StartReset(request) => change::start_reset(state, &request, false).map(|volume| enter(state, volume)),
+        Command::BeginReplacement(request) => {
+            change::start_reset(state, &request, true).map(|volume| enter(state, volume))
+        }
         Command::CommitReset { reset, to } => {
             change::commit_reset(state, &reset, &to).map(|volume| enter(state, volume))
         }
@@ -87,6 +90,16 @@ fn carry_out(state: &mut PoolConfig, command: Command) -> Result<Applied, Refusa
         Command::ChangeSnapshots { change: snapshot::SnapshotChange::Prepare, .. } => Ok(Applied::default()),
         Command::ChangeSnapshots { volume, change } => snapshot::apply(state, &volume, change).map(changed_volume),
         Command::ConfigureSnapshots(wanted) => snapshot::configure(state, &wanted).map(|()| changed()),
+        Command::DefaultToChecksums { volume } => {
+            let volume = volume_mut(state, &volume)?;
+            volume.has_checksums_by_default = true;
+            volume.version += 1;
+            Ok(changed_volume(volume))
+        }
+        Command::ChangeSpares(change) => spares::apply(state, change).map(|()| changed()),
+        Command::ChangeGrowth { volume, change } => {
+            growth::apply(state, &volume, change).map(|volume| enter(state, volume))
+        }
     }
 }
 
@@ -142,10 +155,18 @@ fn remove_member(state: &mut PoolConfig, uuid: Uuid) -> Result<Applied, Refusal>
     if state.volumes.values().flat_map(|volume| &volume.bricks).any(|brick| brick.node == uuid) {
         return Err(Refusal::PeerHasBricks(member.hostname.clone()));
     }
+    if let Some(volume) = state.volumes.values().find(|it| it.growth_under_way().is_some_and(|it| it.needs(uuid))) {
+        return Err(growth::GrowthRefusal::NeedsHost(volume.name.clone()).into());
+    }
+    forget_member(state, uuid);
+    Ok(changed())
+}
+
+fn forget_member(state: &mut PoolConfig, uuid: Uuid) {
     state.members.remove(&uuid);
     state.access.forget_member(uuid);
+    state.spares.folders.retain(|spare| spare.node != uuid);
     state.removed.insert(uuid);
-    Ok(changed())
 }
 
 fn name_member(state: &mut PoolConfig, uuid: Uuid, name: String) -> Result<Applied, Refusal> {
@@ -394,9 +415,7 @@ fn recover(state: &mut PoolConfig, survivor: Uuid, pool_id: Uuid, kept: PoolConf
     let gone: Vec<Uuid> =
         state.members.keys().copied().filter(|uuid| *uuid != survivor && !with_bricks.contains(uuid)).collect();
     for uuid in gone {
-        state.members.remove(&uuid);
-        state.access.forget_member(uuid);
-        state.removed.insert(uuid);
+        forget_member(state, uuid);
     }
     debug_assert!(state.members.contains_key(&survivor), "the survivor stays a member of the recovered pool");
     state.previous_pools.insert(state.pool_id);

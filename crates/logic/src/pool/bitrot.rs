@@ -9,7 +9,7 @@ use crate::values::is_on;
 /// The pool version that has checksums. An older brick would change files and leave their sums.
 pub const VERSION: u32 = 8;
 
-pub(super) const BITROT: &str = "features.bitrot";
+pub const BITROT: &str = "features.bitrot";
 const SCRUB: &str = "features.scrub";
 const THROTTLE: &str = "features.scrub-throttle";
 const FREQUENCY: &str = "features.scrub-freq";
@@ -28,9 +28,14 @@ pub enum BitrotRefusal {
 }
 
 impl Volume {
+    /// Whether it has checksums that no admin has asked for.
+    pub fn has_unasked_checksums(&self) -> bool {
+        self.has_checksums_by_default && self.option(BITROT).is_none()
+    }
+
     /// `None` if the volume has no checksums.
     pub fn scrub_settings(&self) -> Option<ScrubSettings> {
-        self.option(BITROT).is_some_and(is_on).then(|| ScrubSettings {
+        self.option(BITROT).map_or(self.has_checksums_by_default, is_on).then(|| ScrubSettings {
             throttle: self.option(THROTTLE).and_then(ScrubThrottle::of).unwrap_or_default(),
             frequency: self.option(FREQUENCY).and_then(ScrubFrequency::of).unwrap_or_default(),
             is_paused: self.option(SCRUB) == Some("pause"),
@@ -41,8 +46,9 @@ impl Volume {
 pub(super) fn apply(volume: &mut Volume, change: BitrotChange) -> Result<(), BitrotRefusal> {
     use BitrotChange as C;
     match (change, volume.scrub_settings()) {
-        (C::Enable, Some(_)) => return Err(BitrotRefusal::AlreadyEnabled),
-        (C::Enable, None) => [(BITROT, "on"), (SCRUB, "Active")].iter().for_each(|(key, to)| volume.put(key, to)),
+        // Scripts enable them after creating a volume.
+        (C::Enable, Some(_)) if !volume.has_unasked_checksums() => return Err(BitrotRefusal::AlreadyEnabled),
+        (C::Enable, _) => [(BITROT, "on"), (SCRUB, "Active")].iter().for_each(|(key, to)| volume.put(key, to)),
         (_, None) => return Err(BitrotRefusal::Disabled(volume.name.clone())),
         (C::Disable, _) => [(BITROT, "off"), (SCRUB, "Inactive")].iter().for_each(|(key, to)| volume.put(key, to)),
         (C::Pause | C::Resume, Some(ScrubSettings { is_paused, .. })) if is_paused == (change == C::Pause) => {

@@ -6,9 +6,11 @@ use uuid::Uuid;
 
 use super::access::AccessChange;
 use super::change::{AddBricks, Removal, ReplaceBrick, Reset, StartRemoval, StartTask, Steer, TaskReport};
+use super::growth::GrowthChange;
 use super::quota::QuotaChange;
 use super::rotation::RotationChange;
 use super::snapshot::SnapshotChange;
+use super::spares::SpareChange;
 use super::v1::{Member, NewBrick, NewVolume, PoolConfig, VolumeState};
 
 /// An entry of the pool's log. Part of the stored format: variants and fields are only ever added.
@@ -129,6 +131,17 @@ pub enum Command {
     },
     /// Needs pool version 7.
     ConfigureSnapshots(ConfigureSnapshots),
+    /// Needs pool version 9, as do the next three.
+    DefaultToChecksums {
+        volume: String,
+    },
+    ChangeSpares(SpareChange),
+    /// As `StartReset`, before a `ReplaceBrick`. If that never comes, the pool's leader brings the brick back.
+    BeginReplacement(Reset),
+    ChangeGrowth {
+        volume: String,
+        change: GrowthChange,
+    },
 }
 
 impl Command {

@@ -51,6 +51,8 @@ pub(super) fn volume(state: &PoolConfig, new: &NewVolume) -> Result<Volume, Refu
         task: None,
         limits: Vec::new(),
         snapshots: Default::default(),
+        growth: None,
+        has_checksums_by_default: false,
     })
 }
 
@@ -122,6 +124,7 @@ pub(super) fn place(
         arbiter,
         decommissioned: false,
         reset: false,
+        is_being_replaced: false,
     })
 }
 
@@ -154,7 +157,7 @@ pub(super) fn no_brick_overlaps(state: &PoolConfig, bricks: &[Brick]) -> Result<
 }
 
 /// Whether one path is the other or lies below it. Compares components: `/b/one` does not contain `/b/one2`.
-fn contains_or_contained(left: &str, right: &str) -> bool {
+pub(super) fn contains_or_contained(left: &str, right: &str) -> bool {
     let mut left = left.split('/').filter(|part| !part.is_empty());
     let mut right = right.split('/').filter(|part| !part.is_empty());
     loop {

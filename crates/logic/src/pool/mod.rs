@@ -13,6 +13,7 @@
 //! | `apply` | what each command does, with `create` (new volumes), `change` (bricks and jobs) and `fence` (the witness) |
 //! | `access` | members' keys, the doors of volumes, clients and their rights |
 //! | `quota`, `snapshot`, `bitrot` | the limits of a volume; its snapshots; its checksums |
+//! | `spares`, `growth` | where lost bricks are made anew; the steps by which a volume grows |
 //! | `options`, `served`, `groups` | the options that exist, what Mortar does with each, named sets of them |
 //! | `validate`, `hint` | checks of option values, and suggestions for misspelt names |
 //! | `version` | which pool version a command needs |
@@ -29,6 +30,7 @@ pub mod contents;
 mod create;
 pub mod fence;
 pub mod groups;
+pub mod growth;
 pub mod hint;
 pub mod old_marks;
 pub mod options;
@@ -38,6 +40,7 @@ pub mod rotation;
 pub mod served;
 pub mod sighting;
 pub mod snapshot;
+pub mod spares;
 pub mod v1;
 mod validate;
 pub mod version;

@@ -6,7 +6,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::access::AccessRefusal;
+use super::growth::GrowthRefusal;
 use super::snapshot::SnapshotRefusal;
+use super::spares::SpareRefusal;
 
 /// A refused command. The variants carry what a caller may want to know; the `Display` is what a person reads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -96,6 +98,10 @@ pub enum Refusal {
     Snapshot(#[from] SnapshotRefusal),
     #[error(transparent)]
     Bitrot(#[from] super::bitrot::BitrotRefusal),
+    #[error(transparent)]
+    Spare(#[from] SpareRefusal),
+    #[error(transparent)]
+    Growth(#[from] GrowthRefusal),
     /// The log's first entry came twice.
     #[error("The pool is formed already")]
     AlreadyFormed,
@@ -124,6 +130,9 @@ impl Refusal {
                 | SnapshotRefusal::OfVolumeOnly,
             ) => RefusalKind::Invalid,
             Self::Snapshot(SnapshotRefusal::Missing(_)) => RefusalKind::NotFound,
+            Self::Spare(SpareRefusal::Missing(_)) | Self::Growth(GrowthRefusal::Missing(_)) => RefusalKind::NotFound,
+            Self::Spare(SpareRefusal::ShortWait) => RefusalKind::Invalid,
+            Self::Spare(_) | Self::Growth(_) => RefusalKind::Conflict,
             Self::Access(_) | Self::Quota(_) | Self::Snapshot(_) | Self::Bitrot(_) => RefusalKind::Conflict,
             Self::NoSuchVolume(_) | Self::NotAMember(_) | Self::NoSuchBrick { .. } => RefusalKind::NotFound,
             Self::NoSuchOption { .. } | Self::NoSuchOptionToReset { .. } => RefusalKind::NotFound,

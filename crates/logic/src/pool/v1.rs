@@ -3,12 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortar_api::snapshot::SnapshotRules;
+use mortar_api::volume::BrickRef;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::access::Access;
+use super::growth::Growth;
 use super::quota::Limit;
 use super::snapshot::Snapshots;
+use super::spares::Spares;
 
 /// Everything the members agree on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +45,9 @@ pub struct PoolConfig {
     /// From version 7 on.
     #[serde(default, skip_serializing_if = "SnapshotRules::are_default")]
     pub snapshot_rules: SnapshotRules,
+    /// From version 9 on.
+    #[serde(default, skip_serializing_if = "Spares::are_unused")]
+    pub spares: Spares,
 }
 
 const fn is_zero(number: &u32) -> bool {
@@ -185,6 +191,12 @@ pub struct Volume {
     /// From version 6 on.
     #[serde(default, skip_serializing_if = "Snapshots::is_unused")]
     pub snapshots: Snapshots,
+    /// From version 9 on: the growth that runs, or the last one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub growth: Option<Growth>,
+    /// From version 9 on: it has checksums while `features.bitrot` is not set.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_checksums_by_default: bool,
 }
 
 impl Volume {
@@ -207,6 +219,11 @@ impl Volume {
     pub fn set_of(&self, index: usize) -> std::ops::Range<usize> {
         let first = index - index % self.layout.set_len();
         first..first + self.layout.set_len()
+    }
+
+    /// The index of the brick on that member with that path.
+    pub fn place_of(&self, brick: &NewBrick) -> Option<usize> {
+        self.bricks.iter().position(|known| Some(known.node) == brick.node && known.path == brick.path)
     }
 
     /// How many subvolumes files are distributed over.
@@ -246,6 +263,16 @@ pub struct Brick {
     /// Out of service until the admin brings it back (`reset-brick`).
     #[serde(default)]
     pub reset: bool,
+    /// From version 9 on: it is out of service only until a command has put another brick in its place.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_being_replaced: bool,
+}
+
+impl Brick {
+    /// The brick as commands name it.
+    pub fn named(&self) -> NewBrick {
+        NewBrick { host: self.host.clone(), node: Some(self.node), path: self.path.clone() }
+    }
 }
 
 /// The `K` of a brick's id `VOL-client-K`. A brick that is added gets a higher one than any brick before it.
@@ -359,4 +386,10 @@ pub struct NewBrick {
     /// The member that `host` names, `None` when it names none.
     pub node: Option<Uuid>,
     pub path: String,
+}
+
+impl NewBrick {
+    pub fn at(&self) -> BrickRef {
+        BrickRef { host: self.host.clone(), path: self.path.clone() }
+    }
 }

@@ -17,7 +17,7 @@ use super::v1::PoolConfig;
 /// The version assumed for programs and pools that state none.
 pub const FIRST: u32 = 1;
 /// The newest version that this program knows.
-pub const NEWEST: u32 = 8;
+pub const NEWEST: u32 = 9;
 
 impl Command {
     /// The lowest pool version whose log may hold this command.
@@ -31,6 +31,10 @@ impl Command {
             Self::ChangeSnapshots { change, .. } => change.needs(),
             Self::ConfigureSnapshots(_) => super::snapshot::FULL_VERSION,
             Self::ChangeBitrot { .. } => super::bitrot::VERSION,
+            Self::DefaultToChecksums { .. }
+            | Self::ChangeSpares(_)
+            | Self::BeginReplacement(_)
+            | Self::ChangeGrowth { .. } => super::spares::VERSION,
             _ => FIRST,
         }
     }

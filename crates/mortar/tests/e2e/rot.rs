@@ -49,6 +49,7 @@ fn no_reader_gets_a_flipped_bit_and_a_scrub_repairs_the_rest() {
 fn flips() -> Result<()> {
     let lab = cluster::imap0_of(Systems::THEIR_CLIENT)?;
     let (gfs1, gfs2) = (lab.host("gfs1"), lab.host("gfs2"));
+    says(gfs1, &format!("gluster {BITROT} scrub status && gluster {BITROT} disable"), "State of scrub: Active")?;
     let fill = |name: &str, size: &str| format!("for n in {{1..40}}; do head -c {size} /dev/urandom >{name}$n; done");
     afresh(&lab, "kolab", &fill("old", "30K"))?;
     says(gfs1, &format!("! gluster {BITROT} scrub status"), "Bitrot is not enabled on volume imap0")?;
@@ -75,15 +76,7 @@ fn flips() -> Result<()> {
     ensure!([counts("gfs1"), counts("gfs2")] == [Some(vec!["0", "240"]), Some(vec!["0", "160"])], "{status}");
     comes_true(&lab, "mortar status | grep 'has repaired 240 damaged blocks'")?;
 
-    // A snapshot saves blocks that have rotted, and keeps a removed file with such blocks.
-    let print = afresh(&lab, "gfs1", "cat large2 large4 | sha1sum")?;
-    gfs1.ok("gluster snapshot create s imap0 no-timestamp && gluster snapshot activate s")?;
-    flip(&lab, "gfs1", 5000, "large2 large4")?;
-    flip(&lab, "gfs2", 9000, "large2 large4")?;
-    afresh(&lab, "gfs1", "echo new >large2 && rm large4")?;
-    let read = "mkdir -p /mnt/s && mount -t glusterfs gfs1:/snaps/s/imap0 /mnt/s && cat /mnt/s/large{2,4} | sha1sum && umount /mnt/s";
-    ensure!(gfs1.ok(read)? == print, "the snapshot has wrong bytes");
-    gfs1.ok("gluster --mode=script snapshot delete s")?;
+    in_snapshots(&lab)?;
 
     // A heal's source has rotted, and the brick that was away has that block.
     gfs2.kill_all();
@@ -113,4 +106,35 @@ fn flips() -> Result<()> {
     )?;
     gfs1.ok(&format!("gluster {BITROT} disable"))?;
     comes_true(&lab, "! ls /srv/gfs/*/.glusterfs/mortar/sums/*")
+}
+
+/// A snapshot saves blocks that have rotted, and keeps a removed file with such blocks.
+fn in_snapshots(lab: &Lab) -> Result<()> {
+    let gfs1 = lab.host("gfs1");
+    let print = afresh(lab, "gfs1", "cat large2 large4 mail1 | sha1sum")?;
+    gfs1.ok("gluster snapshot create s imap0 no-timestamp && gluster snapshot activate s")?;
+    flip(lab, "gfs1", 5000, "large2 large4")?;
+    flip(lab, "gfs2", 9000, "large2 large4")?;
+    afresh(lab, "gfs1", "echo new >large2 && echo more >>mail1 && sync mail1 && rm large4 mail1")?;
+    let read = "mkdir -p /mnt/s && mount -t glusterfs gfs1:/snaps/s/imap0 /mnt/s && cat /mnt/s/{large{2,4},mail1} | sha1sum && umount /mnt/s";
+    ensure!(gfs1.ok(read)? == print, "the snapshot has wrong bytes");
+    scrub(lab)?;
+
+    // The last block of mail1 has bytes that no snapshot shows.
+    let ended = ".glusterfs/mortar/past/*.held/ends/*";
+    flip(lab, "gfs1", 8200, ended)?;
+    flip(lab, "gfs2", 100, ended)?;
+    scrub(lab)?;
+    comes_true(lab, &format!("! mortar {BITROT} scrub status | grep '^/'"))?;
+    // Only the blocks that the scrub has repaired are good now.
+    flip(lab, "gfs1", 100, ended)?;
+    flip(lab, "gfs2", 8200, ended)?;
+    ensure!(gfs1.ok(read)? == print, "the snapshot has wrong bytes after the scrub");
+
+    scrub(lab)?;
+    ["gfs1", "gfs2"].into_iter().try_for_each(|host| flip(lab, host, 4096, ended))?;
+    scrub(lab)?;
+    comes_true(lab, &format!("test $(mortar {BITROT} scrub status | grep -c '^/.snaps/s/large4 .* 4096-8191') = 2"))?;
+    gfs1.ok("gluster --mode=script snapshot delete s")?;
+    comes_true(lab, &format!("! mortar {BITROT} scrub status | grep '^/'"))
 }

@@ -55,6 +55,8 @@ fn a_mail_that_glusterfs_has_removed_does_not_come_back_empty() {
 fn does_not_come_back_empty() -> Result<()> {
     let lab = cluster::imap0_of(Systems::THEIR_CLIENT)?;
     let (gfs1, gfs2, kolab) = (lab.host("gfs1"), lab.host("gfs2"), lab.host("kolab"));
+    // The test empties a file in a brick's folder.
+    volume(&lab, "bitrot imap0 disable")?;
     cluster::mount_at(&lab, "kolab", SPOOL)?;
     cluster::both_bricks_written(&lab)?;
     kolab.ok(&format!("cd {SPOOL} && mkdir cur && echo 1 | tee cur/unfilled cur/whole && sync cur/* cur"))?;

@@ -7,7 +7,7 @@ use axum::Router;
 use futures::future::join_all;
 use mortar_api::bitrot::{BitrotChange, BrickScrub, ChangeBitrot, Scrub, ScrubReport, ScrubStatus};
 use mortar_api::process::{Reply, Request};
-use mortar_api::volume::{BrickRef, Changed};
+use mortar_api::volume::Changed;
 use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::bitrot::BitrotRefusal;
 use mortar_logic::pool::{Brick, Command, Volume, VolumeState};
@@ -57,6 +57,20 @@ pub(super) fn internal_routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortar
     route(router, |mortard, request: AskOfScrub| async move { Ok(request.here(&mortard.node).await) })
 }
 
+/// Gives a new volume checksums. Returns a note for the admin if that fails, as in a pool that is not upgraded.
+pub(super) async fn enable_for_new(node: &Node, volume: &str) -> Option<String> {
+    let error = node.write(Command::DefaultToChecksums { volume: volume.to_owned() }).await.err()?;
+    Some(format!("The volume has no checksums until 'mortar volume bitrot {volume} enable'. {error}"))
+}
+
+/// Turns off the checksums that no admin has asked for, because GlusterFS would change the files and leave their sums.
+pub(super) async fn disable_unasked(node: &Node) -> Result<(), Error> {
+    for volume in node.view().state.volumes.values().filter(|volume| volume.has_unasked_checksums()) {
+        node.write(Command::ChangeBitrot { volume: volume.name.clone(), change: BitrotChange::Disable }).await?;
+    }
+    Ok(())
+}
+
 async fn change(node: &Node, ChangeBitrot { volume, change }: ChangeBitrot) -> Result<Changed, Error> {
     let applied = node.write(Command::ChangeBitrot { volume: volume.clone(), change }).await?;
     let (view, until, mut warnings) = (node.view(), Instant::now() + FOLLOWED_WITHIN, Vec::new());
@@ -101,11 +115,16 @@ async fn ask_all(node: &Node, volume: &Volume, starts: bool) -> (Vec<BrickScrub>
     let of = async |brick: &Brick| {
         let question = AskOfScrub { volume: volume.name.clone(), path: brick.path.clone(), starts };
         let is_local = brick.node == node.uuid();
-        let report = match is_local || node.peers.is_connected(brick.node) {
+        let mut report = match is_local || node.peers.is_connected(brick.node) {
             true => ask(node, brick.node, &question, ANSWERED_WITHIN).await.unwrap_or_else(|error| Err(error.message)),
             false => Err("its daemon does not answer".to_owned()),
         };
-        let at = BrickRef { host: brick.host.clone(), path: brick.path.clone() };
+        for file in report.iter_mut().flat_map(|report| &mut report.damaged) {
+            if let Some(snapshot) = volume.snapshots.kept.iter().find(|it| Some(it.number) == file.snapshot) {
+                file.path.insert_str(0, &format!("/.snaps/{}", snapshot.name));
+            }
+        }
+        let at = brick.named().at();
         let warning = report.as_ref().err().map(|why| format!("{at} takes no part for now: {why}."));
         (BrickScrub { at, node: brick.node, is_local, report: report.ok() }, warning)
     };

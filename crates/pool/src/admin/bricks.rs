@@ -9,7 +9,7 @@ use mortar_api::rebalance::RebalanceReport;
 use mortar_api::volume::{BrickRef, Changed, GetVolumeStatus, Process};
 use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::change::{AddBricks, ChangeRefusal, Removal, ReplaceBrick, Reset, StartRemoval};
-use mortar_logic::pool::{Command, NewBrick, PoolConfig, TaskMode, Volume, VolumeState, check};
+use mortar_logic::pool::{Command, NewBrick, PoolConfig, TaskMode, Volume, VolumeState, check, spares};
 use uuid::Uuid;
 
 use super::brick_placement::{self, BrickSetup, Failed, change_error};
@@ -61,7 +61,7 @@ fn checked(node: &Node, state: &PoolConfig, bricks: &[NewBrick], command: &Comma
     check(state, command).map(drop).map_err(|refusal| change_error(node, state, bricks, &refusal))
 }
 
-async fn add(mortard: Arc<Mortard>, request: api::Add) -> Result<Changed, Error> {
+pub(super) async fn add(mortard: Arc<Mortard>, request: api::Add) -> Result<Changed, Error> {
     let node = &mortard.node;
     let view = node.view();
     let Some(before) = view.state.volumes.get(&request.volume) else {
@@ -325,10 +325,6 @@ fn others_of_set(volume: &Volume, index: usize) -> Vec<Accuser> {
     others.map(|brick| Accuser { brick, empty: empty.clone() }).collect()
 }
 
-fn place_of(volume: &Volume, brick: &NewBrick) -> Option<usize> {
-    volume.bricks.iter().position(|known| Some(known.node) == brick.node && known.path == brick.path)
-}
-
 async fn replace(mortard: Arc<Mortard>, request: api::Replace) -> Result<Changed, Error> {
     let node = &mortard.node;
     let view = node.view();
@@ -395,14 +391,18 @@ async fn take_out(
 ) -> Result<(Changed, Vec<Accuser>), Error> {
     let before = departure.volume;
     let reset = Reset { volume: before.name.clone(), brick: brick.clone() };
-    let answer = changed(node.write(Command::StartReset(reset.clone())).await?);
+    let was_in_service = before.place_of(brick).is_some_and(|index| !before.bricks[index].reset);
+    // The pool's version is not raised for this.
+    let can_be_undone = successor.is_some() && was_in_service && node.view().state.version() >= spares::VERSION;
+    let begin = if can_be_undone { Command::BeginReplacement } else { Command::StartReset };
+    let answer = changed(node.write(begin(reset.clone())).await?);
     // The old brick's host may be gone for good.
     let unsettled = settle(node, before).await.warnings;
     let done = async {
         // Until it ended, the brick may have taken changes alone, or another command may have taken its partner out.
         let view = node.view();
         let mut volume = Node::find_volume(&view.state, &before.name)?.clone();
-        if let Some((now, then)) = place_of(&volume, brick).zip(place_of(before, brick)) {
+        if let Some((now, then)) = volume.place_of(brick).zip(before.place_of(brick)) {
             volume.bricks[now].reset = before.bricks[then].reset;
         }
         let notes = Departure { volume: &volume, ..departure }.check_copies(node).await?;
@@ -414,7 +414,6 @@ async fn take_out(
         Ok((answer, witnesses))
     }
     .await;
-    let was_in_service = place_of(before, brick).is_some_and(|index| !before.bricks[index].reset);
     if done.is_err()
         && was_in_service
         && let Err(error) = node.write(Command::CommitReset { reset, to: brick.clone() }).await
@@ -433,7 +432,7 @@ async fn put_in(
     command: Command,
 ) -> Result<(Changed, Vec<Accuser>), Error> {
     let before = departure.volume;
-    let place = place_of(before, old);
+    let place = before.place_of(old);
     let witnesses = place.map(|index| others_of_set(before, index)).unwrap_or_default();
     accuse(node, before, &witnesses, false, Marking::Anew).await?;
     // Since the copies were checked, a client may have fenced the brick that stays.
@@ -461,7 +460,7 @@ async fn reset_stop(mortard: Arc<Mortard>, request: api::ResetStop) -> Result<Ch
     let brick = brick_placement::known(node, &view.state, &request.brick).await?;
     let volume = Node::find_volume(&view.state, &request.volume)?;
     let mut to = brick.clone();
-    if let Some(listed) = place_of(volume, &brick).map(|index| &volume.bricks[index]) {
+    if let Some(listed) = volume.place_of(&brick).map(|index| &volume.bricks[index]) {
         let refused = |why: &str| Error::new(ErrorKind::Conflict, format!("Brick {} {why}", request.brick));
         if !listed.reset {
             return Err(refused("is in service, so there is no reset to stop."));

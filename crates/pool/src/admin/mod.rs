@@ -12,6 +12,9 @@
 //! | `switch` | a host of GlusterFS asks to come in; this node is given back |
 //! | `volume`, `options`, `takeover` | a volume's life cycle; its options; bricks of an earlier volume |
 //! | `bricks`, `brick_placement` | add, remove, replace, reset; the directories of new bricks on their members |
+//! | `spares`, `replacements` | the commands for spares; how the leader replaces a lost brick |
+//! | `growth`, `growth_steps` | the commands of `volume grow`; how the leader takes its steps |
+//! | `folders` | folders in which the pool makes and removes bricks by itself |
 //! | `volume_locks` | one such command at a time for each volume |
 //! | `departure`, `inspection` | whether bricks may leave; what their disks hold |
 //! | `brick_maintenance` | clearing locks, rotating logs |
@@ -29,7 +32,10 @@ mod bricks;
 mod clients;
 mod departure;
 mod doors;
+mod folders;
 mod forward;
+mod growth;
+mod growth_steps;
 mod heal;
 mod hooks;
 mod inspection;
@@ -44,10 +50,12 @@ mod profile;
 mod quota;
 mod rebalance;
 mod replace_node;
+mod replacements;
 mod rotation;
 mod routing;
 mod snapshot;
 mod snapshot_copy;
+mod spares;
 mod status;
 mod strangers;
 mod switch;
@@ -62,8 +70,10 @@ use std::sync::Arc;
 use axum::Router;
 
 pub(crate) use doors::keep_doors;
+pub(crate) use growth_steps::keep_growing;
 pub(crate) use listener::{PeerListener, serve_peers, serve_unix};
 pub(crate) use quota::change as change_quota;
+pub(crate) use replacements::keep_replacing;
 pub(crate) use rotation::keep_keys;
 use routing::REQUEST_BYTES_MAX;
 pub(crate) use snapshot::create as create_snapshot;
@@ -85,7 +95,7 @@ pub(crate) fn peer_router(mortard: Arc<Mortard>) -> Router {
     let router = observe::internal_routes(version::internal_routes(takeover::routes(inspection::routes(router))));
     let router =
         trail::internal_routes(doors::internal_routes(clients::internal_routes(quota::internal_routes(router))));
-    let router = bitrot::internal_routes(snapshot::internal_routes(router));
+    let router = folders::internal_routes(bitrot::internal_routes(snapshot::internal_routes(router)));
     let door = axum::middleware::from_fn_with_state(Arc::clone(&mortard.node), strangers::door);
     router.layer(axum::extract::DefaultBodyLimit::max(REQUEST_BYTES_MAX)).layer(door).with_state(mortard)
 }
@@ -94,6 +104,6 @@ fn api_routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     let router =
         trail::routes(doors::routes(clients::routes(rotation::routes(bricks::routes(rebalance::routes(router))))));
     let router = heal::routes(options::routes(volume::routes(status::routes(peer::routes(quota::routes(router))))));
-    let router = bitrot::routes(snapshot::routes(snapshot_copy::routes(router)));
+    let router = growth::routes(spares::routes(bitrot::routes(snapshot::routes(snapshot_copy::routes(router)))));
     profile::routes(observe::routes(brick_maintenance::routes(replace_node::routes(version::routes(router)))))
 }

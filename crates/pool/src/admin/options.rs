@@ -284,6 +284,7 @@ fn value_of(volume: &Volume, known: &options::OptionDefinition) -> Option<api::O
     // `performance.client-io-threads` is set at creation on replicated volumes only; the others show `on`.
     let (value, default) = match (known.key, volume.is_replicate()) {
         ("performance.client-io-threads", false) => ("on", false),
+        (mortar_logic::pool::bitrot::BITROT, _) if volume.has_checksums_by_default => ("on", true),
         _ => known.shown()?,
     };
     Some(api::OptionValue { key, value: value.to_owned(), default })

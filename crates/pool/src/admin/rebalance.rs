@@ -98,14 +98,17 @@ fn name_of(state: &PoolConfig, member: Uuid) -> String {
     state.members.get(&member).map_or_else(|| member.to_string(), |member| member.hostname.clone())
 }
 
-async fn steer(mortard: &Mortard, request: &Steer) -> Result<RebalanceReport, Error> {
-    let node = &mortard.node;
-    let what = match request.control {
+pub(super) const fn order_of(control: Control) -> Order {
+    match control {
         Control::Pause => Order::Pause,
         Control::Resume => Order::Resume,
         Control::Stop => Order::Stop,
-    };
-    let command = Command::SteerTask { volume: request.volume.clone(), what };
+    }
+}
+
+async fn steer(mortard: &Mortard, request: &Steer) -> Result<RebalanceReport, Error> {
+    let node = &mortard.node;
+    let command = Command::SteerTask { volume: request.volume.clone(), what: order_of(request.control) };
     check(&node.view().state, &command).map_err(|refusal| refusal_error(&refusal))?;
     node.write(command).await?;
     let view = node.view();

@@ -10,7 +10,7 @@ use mortar_api::pool::{ReplaceNode, ReplacedNode};
 use mortar_api::volume::BrickRef;
 use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::change::ReplaceBrick;
-use mortar_logic::pool::{Command, NewBrick, PoolConfig, Volume, VolumeState, apply};
+use mortar_logic::pool::{Brick, Command, NewBrick, PoolConfig, Volume, VolumeState, apply};
 use uuid::Uuid;
 
 use super::brick_placement::{BrickSetup, change_error};
@@ -33,9 +33,7 @@ async fn replace(mortard: &Arc<Mortard>, request: &ReplaceNode) -> Result<Replac
     all_have_copies(&view.state, lost)?;
     for volume in view.state.volumes.values() {
         let own = volume.bricks.iter().filter(|brick| brick.node == lost);
-        let bricks: Vec<NewBrick> = own
-            .map(|brick| NewBrick { host: brick.host.clone(), node: Some(lost), path: brick.path.clone() })
-            .collect();
+        let bricks: Vec<NewBrick> = own.map(Brick::named).collect();
         Departure { volume, bricks: &bricks, accept_loss: request.accept_loss }.check_copies(node).await?;
     }
     // An interrupted attempt may have added the new member already.

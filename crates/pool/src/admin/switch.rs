@@ -16,7 +16,10 @@ use crate::mortard::Mortard;
 use crate::switch::knock::{Invitation, Knock, KnockAnswer, ROOT_PORTS_END, Speaker};
 
 pub(super) fn local_routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
-    route(router, |mortard, _: Leave| async move { mortard.node.leave().await })
+    route(router, |mortard, _: Leave| async move {
+        super::bitrot::disable_unasked(&mortard.node).await?;
+        mortard.node.leave().await
+    })
 }
 
 pub(super) fn internal_routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {

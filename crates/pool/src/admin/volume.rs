@@ -103,6 +103,7 @@ pub(super) async fn create(mortard: Arc<Mortard>, request: api::Create) -> Resul
             let sharding = takeover::keep_sharding(node, &new.name, &new.bricks).await;
             // The first start tries again.
             created.warnings.extend(sharding.unwrap_or_else(|error| Some(error.message)));
+            created.warnings.extend(super::bitrot::enable_for_new(node, &new.name).await);
             created.warnings.extend(doors::secure_new(node, &new.name).await);
             created.warnings.extend(never_to_split(node, &new).await);
             created.warnings.extend(super::options::fence_those_behind(node, &new.name).await);

@@ -153,6 +153,7 @@ mod tests {
             arbiter,
             decommissioned: false,
             reset: false,
+            is_being_replaced: false,
         }
     }
 

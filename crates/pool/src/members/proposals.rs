@@ -32,6 +32,11 @@ fn in_doubt(error: &Error) -> Error {
 }
 
 impl Node {
+    /// Whether this node leads a majority, and so does what the pool does unasked.
+    pub(crate) fn leads(&self) -> bool {
+        self.metrics().current_leader == Some(self.uuid()) && self.freshness().quorum
+    }
+
     /// Commits a command and waits until the connected members have applied it, so that the next request to any member
     /// sees the change.
     ///

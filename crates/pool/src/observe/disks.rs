@@ -88,6 +88,11 @@ impl Disks {
     }
 }
 
+/// The disk below a folder that is not sampled. Blocks the thread.
+pub(crate) fn disk_below(path: &Path) -> std::io::Result<Disk> {
+    Ok(look_at(path, None)?.0)
+}
+
 /// The file system and its device's number.
 fn look_at(path: &Path, reserve: Option<&str>) -> Result<(Disk, (u64, u64)), Errno> {
     let figures = statvfs(path)?;

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use mortar_api::history::{BrickHistory, History};
 use mortar_api::status::PoolStatus;
 use mortar_logic::health::{self, Observation, SeenMember};
-use mortar_logic::pool::Member;
+use mortar_logic::pool::{Member, PoolConfig};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -28,18 +28,22 @@ const LEADER_GRACE: Duration = Duration::from_secs(5);
 /// The pool's state and what is wrong with it, as this node sees it now.
 pub(crate) async fn look(node: &Node, observer: &Observer) -> PoolStatus {
     let view = node.view();
-    let members = view.state.members.values();
+    let mut status = health::look(&observation(node, observer, &view.state).await);
+    observer.known.lock().date(&mut status.findings, status.taken_ms);
+    status
+}
+
+/// Asks all members for their reports.
+pub(crate) async fn observation<'a>(node: &Node, observer: &Observer, state: &'a PoolConfig) -> Observation<'a> {
+    let members = state.members.values();
     let seen = join_all(members.map(|member| async move { (member.uuid, see(node, observer, member).await) })).await;
-    let observed = Observation {
-        state: &view.state,
+    Observation {
+        state,
         local: node.uuid(),
         now_ms: now_ms(),
         has_quorum: node.freshness().quorum || node.started.elapsed() < LEADER_GRACE,
         nodes: seen.into_iter().collect(),
-    };
-    let mut status = health::look(&observed);
-    observer.known.lock().date(&mut status.findings, status.taken_ms);
-    status
+    }
 }
 
 async fn see(node: &Node, observer: &Observer, member: &Member) -> SeenMember {

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mortar_api::history::BrickHistory;
+use mortar_api::spares::LeaderReport;
 use mortar_api::status::{NodeReport, PoolStatus};
 use mortar_sys::clock::now_ms;
 use parking_lot::{Mutex, RwLock};
@@ -40,7 +41,8 @@ use finding_ages::FindingAges;
 use history::Rings;
 use sample::{Sample, Sampler};
 
-pub(crate) use gather::{gathered_history, look};
+pub(crate) use disks::disk_below;
+pub(crate) use gather::{gathered_history, look, observation};
 
 /// The time between two samples of this node's processes and disks.
 const SAMPLE_EVERY: Duration = Duration::from_secs(2);
@@ -71,6 +73,7 @@ pub(crate) struct Observer {
     /// Members whose names resolve to public addresses.
     public: RwLock<Vec<Uuid>>,
     pub(crate) snapshots: crate::snapshots::SnapshotWork,
+    pub(crate) leader: Mutex<LeaderReport>,
 }
 
 #[derive(Clone)]
@@ -142,6 +145,7 @@ impl Observer {
             unreached: others.filter_map(|member| Some((*member, node.peers.trouble(*member)?))).collect(),
             schedule_failures: self.snapshots.schedule_failures.lock().clone(),
             restores: self.snapshots.written_volumes(),
+            leader: self.leader.lock().clone(),
             ..report
         }
     }

@@ -1,13 +1,15 @@
 //! One look at this node: its bricks, their disks, its heal daemon, its parts of rebalances, the mounts of this machine.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use mortar_api::metrics::{Counted, OperationCounts, percentile_us};
+use mortar_api::spares::SpareReport;
 use mortar_api::status::{
     BrickProcess, BrickReport, HealReport, MOUNTS_DIR, NodeReport, Observe, Observed, Rates, RefusedClient,
 };
+use mortar_logic::pool::spares::Spare;
 use mortar_logic::pool::{Brick, Volume, VolumeState};
 use mortar_observe::metrics::names;
 use mortar_rpc::control::{Client, Error};
@@ -32,6 +34,8 @@ const MISSES_MAX: u32 = 2;
 const LOOKS: usize = 5;
 /// How long an I/O error is reported.
 const ERRORS_FOR: Duration = Duration::from_secs(60);
+/// How often the disk of a spare is written, as a brick's health check does.
+const PROBED_EVERY: Duration = Duration::from_secs(30);
 
 /// One sample of this node.
 #[derive(Default)]
@@ -64,6 +68,8 @@ pub(super) struct Sampler {
     disks: Disks,
     bricks: HashMap<(String, String), BrickSampler>,
     healer_misses: u32,
+    /// By the path of a spare: when its disk was last written, and whether that has failed.
+    probes: HashMap<String, (Instant, bool)>,
 }
 
 /// What is kept of a brick's earlier samples.
@@ -103,7 +109,8 @@ impl Sampler {
                     disk.silent |= process.observed.held_up_ms >= HELD_UP_MS;
                     // Each try on a disk that hangs would block one more thread.
                     let is_idle = before.running.is_none() && !disk.silent;
-                    disk.errors = before.recent_errors() + u64::from(is_idle && cannot_write(&brick.path).await);
+                    disk.errors = before.recent_errors()
+                        + u64::from(is_idle && cannot_write(Path::new(&brick.path).join(".glusterfs")).await);
                     // Do not read the index from a disk that hangs.
                     if !disk.silent && volume.layout.heals() && !heal_runs {
                         report.waiting = before.waiting.look(Path::new(&brick.path));
@@ -111,6 +118,7 @@ impl Sampler {
                     if !disk.silent && volume.layout.heals() {
                         report.accuses = read_within_a_second(&brick.path, waiting::is_any).await;
                     }
+                    report.is_whole = !disk.silent && read_within_a_second(&brick.path, brick_state::is_whole).await;
                     if !disk.silent && volume.layout.set_len() > 2 {
                         report.doubts = read_within_a_second(&brick.path, doubts_of).await;
                     }
@@ -129,9 +137,27 @@ impl Sampler {
             }
         }
         self.bricks = known;
+        sample.report.spares = self.spares(node, &view.state.spares.folders).await;
         sample.processes.extend(rebalances(supervisor, &started));
         sample.processes.extend(mounts().await);
         sample
+    }
+
+    async fn spares(&mut self, node: &Node, spares: &[Spare]) -> Vec<SpareReport> {
+        let (before, mut reports) = (std::mem::take(&mut self.probes), Vec::new());
+        for Spare { path, .. } in spares.iter().filter(|spare| spare.node == node.uuid()) {
+            let mut disk = self.disks.look(path, None).await;
+            if let Some(disk) = disk.as_mut().filter(|disk| !disk.silent) {
+                let (at, has_failed) = match before.get(path).filter(|(at, _)| at.elapsed() < PROBED_EVERY) {
+                    Some(probe) => *probe,
+                    None => (Instant::now(), cannot_write(path.into()).await),
+                };
+                self.probes.insert(path.clone(), (at, has_failed));
+                disk.errors = u64::from(has_failed);
+            }
+            reports.push(SpareReport { path: path.clone(), disk });
+        }
+        reports
     }
 
     async fn healer(
@@ -218,6 +244,9 @@ impl BrickSampler {
             waiting: 0,
             doubts: Vec::new(),
             accuses: false,
+            is_whole: false,
+            has_ended_clean: self.running.is_none()
+                && brick_state::clean_end_file(&node.paths.brick_control(&volume.name, &brick.path)).exists(),
             filling: observed.filling.clone(),
             past: observed.past.clone(),
             damage: observed.damage,
@@ -307,7 +336,7 @@ async fn observe(control: &Path) -> Option<Observed> {
 
 /// What `read` finds in the brick at `path`, or the default if its disk is too slow.
 async fn read_within_a_second<T: Default + Send + 'static>(path: &str, read: fn(&Path) -> T) -> T {
-    let brick = std::path::PathBuf::from(path);
+    let brick = PathBuf::from(path);
     let told = tokio::time::timeout(Duration::from_secs(1), tokio::task::spawn_blocking(move || read(&brick))).await;
     told.ok().and_then(Result::ok).unwrap_or_default()
 }
@@ -317,10 +346,9 @@ fn doubts_of(brick: &Path) -> Vec<String> {
     if brick_state::is_whole(brick) { Vec::new() } else { brick_state::doubts(brick).unwrap_or_default() }
 }
 
-/// Whether a write to the brick's disk fails with an I/O error. Asked only while no process of the brick tests the disk.
-async fn cannot_write(brick: &str) -> bool {
+/// Whether a write in the folder fails with an I/O error. Asked only while no process of a brick tests the disk.
+async fn cannot_write(folder: PathBuf) -> bool {
     const EIO: i32 = 5;
-    let folder = Path::new(brick).join(".glusterfs");
     let trying = tokio::task::spawn_blocking(move || {
         use rustix::fs::{Mode, OFlags, open};
         use std::io::Write as _;

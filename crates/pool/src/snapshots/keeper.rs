@@ -41,10 +41,7 @@ pub(crate) async fn keep(mortard: Arc<Mortard>) {
 
 fn is_kept(node: &Node, volume: &Volume) -> bool {
     let is_serving = volume.state == VolumeState::Started && !volume.snapshots.is_closed();
-    is_serving
-        && !volume.snapshots.is_unused()
-        && node.metrics().current_leader == Some(node.uuid())
-        && node.freshness().quorum
+    is_serving && !volume.snapshots.is_unused() && node.leads()
 }
 
 /// The volume as it is now; `None` once this node has nothing more to do for it.

@@ -198,6 +198,8 @@ mod tests {
             task: None,
             limits: Vec::new(),
             snapshots: Default::default(),
+            growth: None,
+            has_checksums_by_default: false,
         };
         (0..count).map(volume).map(|volume| (volume.name.clone(), volume)).collect()
     }

@@ -209,6 +209,18 @@ function charts(name) {
     draw("Slowest hundredth", [{ of: "p99_us", name: "99 % within", least: 1000 }], time));
 }
 
+/** The worst that is known of a brick's disk. */
+function diskState({ disk, damage }) {
+  const said = (kind, text) => make("span", { class: kind }, text);
+  if (!disk) return "–";
+  if (disk.read_only) return said("error", "✕ read-only");
+  if (disk.errors) return said("error", "✕ I/O errors");
+  if (disk.silent) return said("error", "✕ hangs");
+  if (damage?.damaged_files) return said("error", `✕ ${many(damage.damaged_files, "damaged file")}`);
+  if (damage?.repaired_blocks) return said("warning", `! ${many(damage.repaired_blocks, "block")} repaired`);
+  return damage ? said("well", "✓ no damage") : said("quiet", "not checked");
+}
+
 function bricks(volume) {
   // A phone has no room for the table's head, and shows the label beside each number.
   const cell = (label, text) => make("td", { class: "number", "data-label": label }, text || "–");
@@ -218,6 +230,7 @@ function bricks(volume) {
     const [kind, word] = brick.online ? ["well", "✓ serves"] : brick.unknown ? ["warning", "? unknown"] : ["error", "✕ away"];
     const state = make("span", { class: kind }, word);
     return make("tr", {}, make("td", {}, `${brick.at.host}:${brick.at.path}${brick.arbiter ? " (arbiter)" : ""}`), make("td", {}, state),
+      make("td", { "data-label": "Disk" }, diskState(brick), disk && make("span", { class: "quiet" }, ` (${disk.device})`)),
       cell("Free", disk && bytes(disk.bytes_free)), cell("Read", brick.online && speed(rates.read_bytes_per_s)),
       cell("Written", brick.online && speed(rates.written_bytes_per_s)), cell("99 % within", brick.online && time(rates.p99_us)));
   });
@@ -227,7 +240,7 @@ function bricks(volume) {
   return make("details", { "data-key": `bricks ${volume.name}` },
     make("summary", { "data-key": `bricks summary ${volume.name}` }, `${many(volume.bricks.length, "brick")}${sets > 1 ? ` in ${sets} sets` : ""}${away ? `, ${away} away` : ""}${unknown ? `, ${unknown} unknown` : ""}`),
     make("div", { class: "wide", tabindex: 0, role: "region", "aria-label": `Bricks of ${volume.name}` },
-      make("table", {}, make("thead", {}, make("tr", {}, head("Brick"), head("State"), head("Free", true), head("Read", true), head("Written", true), head("99 % within", true))),
+      make("table", {}, make("thead", {}, make("tr", {}, head("Brick"), head("State"), head("Disk"), head("Free", true), head("Read", true), head("Written", true), head("99 % within", true))),
         make("tbody", {}, rows))));
 }
 
@@ -259,6 +272,11 @@ function card(volume) {
 
 // --- Nodes ---------------------------------------------------------------------------------------------------------------------
 
+function spare({ at, room, trouble }) {
+  const state = trouble ? make("span", { class: "warning" }, "! ") : make("span", { class: "well" }, "✓ ");
+  return make("li", {}, state, `${at.host}:${at.path}`, make("p", { class: "quiet" }, trouble ?? `ready, ${bytes(room.bytes_free)} free`));
+}
+
 function node(one) {
   const state = one.connected ? make("span", { class: "well" }, "✓ ") : make("span", { class: "error" }, "✕ ");
   const about = one.connected ? `Mortar ${one.program ?? "of an older version"}` : "does not answer";
@@ -280,6 +298,8 @@ function draw() {
   }
   show($("volumes"), status.volumes.length ? status.volumes.map(card) : make("p", { class: "quiet" }, "No volumes yet: mortar volume create"));
   show($("nodes"), status.nodes.map(node));
+  $("spares-section").hidden = !status.spares.spares.length;
+  show($("spares"), status.spares.spares.map(spare));
   $("taken").textContent = `${status.by}, ${clock(status.taken_ms, true)}`;
 }
 
@@ -288,7 +308,7 @@ function forget() {
   document.title = "No answer – Mortar";
   $("verdict").textContent = "✕ This node does not answer";
   $("verdict").className = "verdict error";
-  $("findings-section").hidden = true;
+  $("findings-section").hidden = $("spares-section").hidden = true;
   show($("volumes"), make("p", { class: "quiet" }, "Unknown. Open the console of another member, or run mortar status there."));
   if (status) {
     show($("nodes"), status.nodes.map((one) => make("li", {}, make("span", { class: "warning" }, "? "), one.name, make("p", { class: "quiet" }, "unknown"))));

@@ -64,10 +64,15 @@ pub(in crate::pool) fn replace(state: &PoolConfig, request: &ReplaceBrick) -> Re
 }
 
 /// The volume with the brick out of service.
-pub(in crate::pool) fn start_reset(state: &PoolConfig, request: &Reset) -> Result<Volume, Refusal> {
+pub(in crate::pool) fn start_reset(
+    state: &PoolConfig,
+    request: &Reset,
+    is_being_replaced: bool,
+) -> Result<Volume, Refusal> {
     let (volume, index) = found(state, &request.volume, &request.brick)?;
     let mut without = volume.clone();
     without.bricks[index].reset = true;
+    without.bricks[index].is_being_replaced = is_being_replaced;
     without.version += 1;
     Ok(without)
 }
@@ -84,6 +89,7 @@ pub(in crate::pool) fn commit_reset(state: &PoolConfig, request: &Reset, to: &Ne
     }
     let mut back = volume.clone();
     back.bricks[index].reset = false;
+    back.bricks[index].is_being_replaced = false;
     back.bricks[index].host.clone_from(&to.host);
     note(&mut back, Exchange::ResetBrick);
     back.version += 1;
