@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use mortar_testkit::needs::Need;
 
 use crate::cluster::Cluster;
+use crate::event::Mark;
 use crate::plan::{Plan, Schedule};
 use crate::report::{Report, Row};
 use crate::round::{self, Outcome};
@@ -52,10 +53,11 @@ impl Campaign<'_> {
                     plan.round, plan.blows[0].event.name, plan.blows[1].event.name
                 ));
                 let outcome = round::play(&cluster, &plan, &mut resting)?;
-                let is_usable = outcome.faults.is_empty() && !plan.ends_cluster();
+                let is_usable = outcome.faults.is_empty() && !plan.ends_cluster() && !cluster.has_new_server();
                 self.record(&cluster, &plan, outcome)?;
-                let fits =
-                    |next: &Plan| is_usable && self.goes_on() && next.setup == cluster.setup && !next.starts_older();
+                let fits = |next: &Plan| {
+                    is_usable && self.goes_on() && next.setup == cluster.setup && !next.needs_new_cluster()
+                };
                 let Some(next) = plans.next_if(fits) else { break };
                 plan = next;
             }
@@ -72,7 +74,8 @@ impl Campaign<'_> {
 
     fn start_cluster(&self, plan: &Plan) -> Result<Cluster> {
         self.say(&format!("new cluster: {}", plan.setup));
-        let cluster = Cluster::new(self.settings, plan.setup).context("make the hosts")?;
+        let cluster =
+            Cluster::new(self.settings, plan.setup, plan.has(Mark::NeedsNewServer)).context("make the hosts")?;
         if let Err(error) = cluster.start(plan.starts_older()) {
             return Err(
                 error.context(format!("start the cluster (logs: {})", cluster.keep_records(plan.round)?.display()))

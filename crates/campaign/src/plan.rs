@@ -117,6 +117,10 @@ impl Plan {
         self.has(Mark::NeedsOlder)
     }
 
+    pub(crate) fn needs_new_cluster(&self) -> bool {
+        self.starts_older() || self.has(Mark::NeedsNewServer)
+    }
+
     /// Whether the round is the last of its cluster, and ends with the steps of [`crate::offline`].
     pub(crate) fn ends_cluster(&self) -> bool {
         (self.round as usize).is_multiple_of(ROUNDS_PER_CLUSTER)
@@ -130,9 +134,11 @@ impl Plan {
         let obstacles = [
             self.works.is_empty(),
             self.setup.quota && self.starts_older(),
+            self.has(Mark::Rots) && (!self.setup.checksums || self.starts_older() || !crate::rot::keeps_a_copy(self)),
             self.has(Mark::NeedsReplicas) && self.setup.layout.copies() == 1,
             self.has(Mark::NeedsMover) && !(first.event.has(Mark::Moves) && overlap),
             self.has(Mark::AddsCopy) && self.setup.layout.copies() > 2,
+            self.has(Mark::NeedsThreeCopies) && self.setup.layout != Layout::Replica3,
             overlap && first.event.has(Mark::AddsCopy) && second.event.has(Mark::AddsCopy),
             first.event.has(Mark::NeedsOlder) && second.event.has(Mark::NeedsOlder),
             overlap && both(Harm::Mount) && first.aim.client == second.aim.client,
@@ -217,6 +223,7 @@ impl<'a> Schedule<'a> {
             glusterfs: settings.glusterfs.unwrap_or_else(|| chance.random_bool(0.25)),
             acl: settings.acl.unwrap_or_else(|| chance.random_bool(0.5)),
             quota: settings.quota.unwrap_or_else(|| chance.random_bool(0.5)),
+            checksums: settings.rot || settings.checksums.unwrap_or_else(|| chance.random_bool(0.7)),
         }
     }
 
@@ -271,12 +278,18 @@ mod tests {
     }
 
     #[test]
-    fn every_two_events_meet_within_640_rounds() {
+    fn every_two_events_meet_within_900_rounds() {
         let names = |plan: Plan| BTreeSet::from(plan.blows.map(|blow| blow.event.name));
-        let met: BTreeSet<_> = Schedule::new(&settings("--older old")).take(640).map(names).collect();
+        let met: BTreeSet<_> = Schedule::new(&settings("--older old")).take(900).map(names).collect();
         for one in EVENTS {
             for other in EVENTS.iter().filter(|other| other.name != one.name && !other.has(Mark::NeedsMover)) {
-                let can_meet = !one.has(Mark::NeedsMover) || other.has(Mark::Moves);
+                let exclude =
+                    |first, second| one.has(first) && other.has(second) || one.has(second) && other.has(first);
+                let is_excluded = exclude(Mark::NeedsThreeCopies, Mark::AddsCopy)
+                    || [Mark::AddsCopy, Mark::NeedsBackup, Mark::NeedsOlder]
+                        .into_iter()
+                        .any(|it| exclude(Mark::Rots, it));
+                let can_meet = (!one.has(Mark::NeedsMover) || other.has(Mark::Moves)) && !is_excluded;
                 assert_eq!(met.contains(&[one.name, other.name].into()), can_meet, "{} and {}", one.name, other.name);
             }
         }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::clock;
 use crate::cluster::{Cluster, MOUNT_POINT, VOLUME, insist};
-use crate::event::{Harm, Mark};
+use crate::event::Mark;
 use crate::plan::Plan;
 use crate::setup::{CLIENTS, FRESH_CLIENT};
 
@@ -26,10 +26,14 @@ pub(crate) struct RottenFiles<'a> {
     repairs_max: u64,
 }
 
-/// Whether the round leaves a good copy, if the bricks of the first event's server rot.
-fn keeps_a_copy(plan: &Plan) -> bool {
-    let takes_another =
-        plan.blows.iter().any(|it| it.event.harm == Harm::Disk && it.aim.server != plan.blows[0].aim.server);
+/// That of the event `rot`, or else of the first event.
+fn rotting_server(plan: &Plan) -> usize {
+    plan.blows.iter().find(|blow| blow.event.has(Mark::Rots)).unwrap_or(&plan.blows[0]).aim.server
+}
+
+/// Whether the round leaves a good copy, if the bricks of that server rot.
+pub(crate) fn keeps_a_copy(plan: &Plan) -> bool {
+    let takes_another = plan.blows.iter().any(|it| it.event.empties_a_brick() && it.aim.server != rotting_server(plan));
     plan.setup.layout.copies() > 1 && !takes_another && !plan.has(Mark::AddsCopy) && !plan.has(Mark::NeedsBackup)
 }
 
@@ -70,7 +74,7 @@ impl<'a> RottenFiles<'a> {
         let prints = cluster.run(cluster.host(CLIENTS[0]), &line)?;
         let mut repairs_max = scrub(cluster)?;
         clock::sleep(STORED_WITHIN);
-        let host = format!("{}:", cluster.server(plan.blows[0].aim.server).name());
+        let host = format!("{}:", cluster.server(rotting_server(plan)).name());
         for brick in cluster.sets()?.concat().iter().filter(|brick| brick.starts_with(&host) && keeps_a_copy(plan)) {
             for number in 1..=FILES {
                 let path = cluster.directory_of(brick)?.join(&folder[1..]).join(number.to_string());

@@ -65,7 +65,7 @@ pub(crate) fn play<'a>(cluster: &'a Cluster, plan: &Plan, resting: &mut Option<C
     }
     clock::sleep(CALM);
     let (mut album, mut rotten) = (None, None);
-    if settings.rot {
+    if settings.rot || plan.has(Mark::Rots) {
         outcome.check("rot", RottenFiles::begin(cluster, plan, &crew.folder_in_volume()).map(|it| rotten = Some(it)));
     }
     if settings.snapshots && snapshots::suit(plan) {
@@ -79,7 +79,7 @@ pub(crate) fn play<'a>(cluster: &'a Cluster, plan: &Plan, resting: &mut Option<C
         strikes
     });
     for (Blow { event, aim }, strike) in plan.blows.iter().zip(&strikes) {
-        let is_other_empty = plan.blows.iter().any(|it| it.event.harm == Harm::Disk && it.aim.server != aim.server);
+        let is_other_empty = plan.blows.iter().any(|it| it.event.empties_a_brick() && it.aim.server != aim.server);
         let takes_all_copies = event.harm == Harm::AllServers || plan.setup.layout.copies() == 1 || is_other_empty;
         if event.has(Mark::CutsPower) && takes_all_copies {
             crew.blackouts.push(strike.from..strike.to);

@@ -53,8 +53,11 @@ pub struct Settings {
     /// Take snapshots all through each round whose events exchange no brick
     #[arg(long)]
     pub(crate) snapshots: bool,
-    /// Keep checksums, and flip bits on one server before the events of each round
-    #[arg(long, conflicts_with = "older")]
+    /// Whether a volume has checksums
+    #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub(crate) checksums: Option<bool>,
+    /// Flip bits on one server before the events of each round
+    #[arg(long, conflicts_with_all = ["older", "checksums"])]
     pub(crate) rot: bool,
     /// Whether GlusterFS's client is one of the hosts
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
@@ -137,7 +140,7 @@ impl Settings {
             format!("--quota {} --pair {},{}", yes(setup.quota), first.event.name, second.event.name),
         ];
         words.extend(self.snapshots.then(|| "--snapshots".to_owned()));
-        words.extend(self.rot.then(|| "--rot".to_owned()));
+        words.push(if self.rot { "--rot".to_owned() } else { format!("--checksums {}", yes(setup.checksums)) });
         words.extend(self.timing.map(|timing| format!("--timing {}", word(&timing))));
         words.extend((!self.without.is_empty()).then(|| format!("--without {}", self.without.join(","))));
         words.extend((!self.work.is_empty()).then(|| format!("--work {}", self.work.join(","))));

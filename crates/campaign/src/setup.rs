@@ -86,6 +86,8 @@ pub(crate) struct Setup {
     pub(crate) sharded: bool,
     /// Whether the volume has quota, with limits on its root that no work reaches.
     pub(crate) quota: bool,
+    /// Whether the volume keeps the checksums that it is created with. An older program gives it none.
+    pub(crate) checksums: bool,
     /// Whether Mortar's mounts have the option `acl`.
     pub(crate) acl: bool,
     /// Whether [`GLUSTERFS_CLIENT`] takes part.
@@ -105,7 +107,8 @@ impl fmt::Display for Setup {
         let glusterfs = if self.glusterfs { " glusterfs" } else { "" };
         let acl = if self.acl { " acl" } else { "" };
         let quota = if self.quota { " quota" } else { "" };
-        out.pad(&format!("{} {}{sharded}{quota}{glusterfs}{acl}", word(&self.layout), word(&self.fs)))
+        let sums = if self.checksums { " sums" } else { "" };
+        out.pad(&format!("{} {}{sharded}{quota}{sums}{glusterfs}{acl}", word(&self.layout), word(&self.fs)))
     }
 }
 

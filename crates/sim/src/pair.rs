@@ -26,6 +26,8 @@ pub enum Event {
     NewDisk,
     /// A server and a client reach only each other, as with a mount on that server. Only [`draw_with_cut_site`] has it.
     CutSite,
+    /// A brick is down until the pool has replaced it, or has refused for a while. Only [`draw_with_spare`] has it.
+    LostBrick,
 }
 
 impl Event {
@@ -52,7 +54,7 @@ impl Event {
     /// Adds the kind of fault by which the checks know what this event may cause.
     const fn added_to(self, set: FaultSet) -> FaultSet {
         match self {
-            Self::KillBrick | Self::KillMount | Self::NewDisk => FaultSet { kill: true, ..set },
+            Self::KillBrick | Self::KillMount | Self::NewDisk | Self::LostBrick => FaultSet { kill: true, ..set },
             Self::PowerCut => FaultSet { power_cut: true, ..set },
             Self::CutServer | Self::CutPath | Self::CutSite => FaultSet { partition: true, isolation: true, ..set },
             Self::PauseServer => FaultSet { freeze: true, ..set },
@@ -80,6 +82,11 @@ pub fn draw_with_new_disk(seed: u64) -> Setup {
 /// As [`draw`], with [`Event::CutSite`] as one of the events.
 pub fn draw_with_cut_site(seed: u64) -> Setup {
     draw_with(Event::CutSite, seed)
+}
+
+/// As [`draw`], with [`Event::LostBrick`] as one of the events.
+pub fn draw_with_spare(seed: u64) -> Setup {
+    draw_with(Event::LostBrick, seed)
 }
 
 fn draw_with(event: Event, seed: u64) -> Setup {
@@ -141,7 +148,7 @@ fn is_promised(setup: &Setup, pair: [Event; 2]) -> bool {
     // Two members without a third must not lose their copies in turn.
     let has_third = setup.scenario != Scenario::Replicate2 && !setup.unwitnessed;
     let survives = setup.scenario != Scenario::Distribute
-        && (has_third || !pair.contains(&Event::CutSite))
+        && (has_third || !pair.contains(&Event::CutSite) && !pair.contains(&Event::LostBrick))
         && (has_third || !pair.iter().any(takes_both_copies) || pair.iter().any(is_harmless));
     // The other rules wait for the processes of a dead mount.
     let outlives_a_mount = setup.rule.is_none_or(Rule::syncs) && !setup.patient;

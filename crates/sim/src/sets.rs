@@ -241,7 +241,7 @@ impl SetsPlay {
                 let healed = replicas.healer(handles(&links[replicas.bricks()]));
                 hook::Healer::spawn(ReplicaSet { is_witnessed: self.pool.is_some(), ..healed })
             };
-            if matches!(self.setup.faults.pair, Some([_, Event::NewDisk])) {
+            if matches!(self.setup.faults.pair, Some([_, Event::NewDisk | Event::LostBrick])) {
                 // Beside a new brick and one that is behind, calls depend on the mount's own heals.
                 set.set_heal_hook(healer());
             } else if self.setup.patient && self.setup.faults.only_delay() {

@@ -35,8 +35,8 @@ fn server_name(server: usize) -> String {
 
 impl Cluster {
     /// Makes the hosts, on which nothing runs yet.
-    pub(crate) fn new(settings: &Settings, setup: Setup) -> Result<Self> {
-        let servers = 0..setup.layout.servers();
+    pub(crate) fn new(settings: &Settings, setup: Setup, has_new_server: bool) -> Result<Self> {
+        let servers = 0..setup.layout.servers() + usize::from(has_new_server);
         let clients = setup.clients().into_iter().chain([FRESH_CLIENT]).map(str::to_owned);
         let lab = Lab::start(&Options {
             hosts: servers.clone().map(server_name).chain(clients).collect(),
@@ -79,7 +79,12 @@ impl Cluster {
     }
 
     pub(crate) fn servers(&self) -> std::ops::Range<usize> {
-        0..self.setup.layout.servers()
+        0..self.conditions.len()
+    }
+
+    /// See [`crate::event::Mark::NeedsNewServer`].
+    pub(crate) fn has_new_server(&self) -> bool {
+        self.conditions.len() > self.setup.layout.servers()
     }
 
     pub(crate) fn server(&self, server: usize) -> &Host {

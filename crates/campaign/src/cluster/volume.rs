@@ -34,6 +34,17 @@ impl Cluster {
         self.admin_host().ok_within(QUESTION_LIMIT, &format!("gluster volume {verb} {VOLUME} {words}"))
     }
 
+    /// Asks `mortar WORDS`, which the timeline leaves out.
+    pub(crate) fn ask_mortar(&self, words: &str) -> Result<String> {
+        self.admin_host().ok_within(QUESTION_LIMIT, &format!("mortar {words}"))
+    }
+
+    /// `HOST:PATH` for a folder on the server that the layout does not use.
+    pub(crate) fn new_folder(&self, name: &str) -> String {
+        assert!(self.has_new_server(), "the event is marked as needing a new server");
+        format!("{}:/srv/gfs/{name}", server_name(self.setup.layout.servers()))
+    }
+
     /// `HOST:PATH` for a brick that has not been used yet.
     pub(crate) fn new_brick(&self, server: usize) -> String {
         format!("{}:/srv/gfs/brick{}", server_name(server), self.bricks_named.fetch_add(1, Ordering::Relaxed))
@@ -51,8 +62,8 @@ impl Cluster {
         }
         self.volume("start", "")?;
         self.await_whole(self.settings.patience())?;
-        if self.settings.rot {
-            self.volume("bitrot", "enable")?;
+        if !self.setup.checksums && self.ask("bitrot", "scrub status").is_ok() {
+            self.volume("bitrot", "disable")?;
         }
         if self.setup.quota {
             for words in ["enable", "limit-usage / 1PB", "limit-objects / 10000000"] {

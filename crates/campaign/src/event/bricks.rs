@@ -6,7 +6,7 @@ use rand::RngExt as _;
 use super::stage::ADMIN_PATIENCE;
 use super::{Declined, Stage};
 use crate::clock::Seconds;
-use crate::cluster::{Cluster, insist};
+use crate::cluster::{Cluster, VOLUME, insist};
 
 /// Time for the mounts to take a new graph, and to begin to use its new bricks.
 const MOUNTS_FOLLOW: Seconds = 2.0;
@@ -42,6 +42,39 @@ pub(super) fn grow(stage: &Stage) -> Result<()> {
     stage.request("rebalance", "start force")?;
     stage.under_way();
     await_job(stage.cluster, "rebalance", "status")
+}
+
+pub(super) fn grow_by_one(stage: &Stage) -> Result<()> {
+    let cluster = stage.cluster;
+    let grow = |words: &str| cluster.admin(&format!("mortar --yes volume grow {VOLUME} {words}"));
+    insist(ADMIN_PATIENCE, || grow(&cluster.new_folder("bricks")).or_else(|error| grow("status").or(Err(error))))
+        .context(Declined)?;
+    let status = || cluster.ask_mortar(&format!("volume grow {VOLUME} status"));
+    // The other event strikes when the first new brick serves, or files move.
+    let _ = insist(ADMIN_PATIENCE, || {
+        let status = status()?;
+        ensure!(status.contains("being healed") || status.contains("being moved"), "{status}");
+        Ok(())
+    });
+    stage.under_way();
+    let ended = insist(3 * cluster.settings.patience(), || {
+        let status = status()?;
+        let has_ended =
+            ["growth is completed", "has not completed", "number of copies"].iter().any(|it| status.contains(it));
+        ensure!(has_ended, "the growth does not end:\n{status}");
+        Ok(status)
+    })?;
+    cluster.note(&ended);
+    // The other event may have made the rebalance fail, or have changed the layout.
+    ended.contains("growth is completed").then_some(()).context(ended).context(Declined)
+}
+
+/// With four sets on three servers, a growth only moves bricks.
+pub(super) fn move_bricks(stage: &Stage) -> Result<()> {
+    while stage.cluster.sets()?.len() < 4 {
+        add_set(stage.cluster, 0).context(Declined)?;
+    }
+    grow_by_one(stage)
 }
 
 pub(super) fn shrink(stage: &Stage) -> Result<()> {

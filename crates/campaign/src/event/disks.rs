@@ -18,6 +18,13 @@ pub(super) fn fail(stage: &Stage) -> Result<()> {
     stage.cluster.bring_up(stage.aim.server)
 }
 
+/// The bits have flipped before the events, and nothing has read them since.
+pub(super) fn rot(stage: &Stage) -> Result<()> {
+    stage.request("bitrot", "scrub ondemand")?;
+    stage.hold();
+    Ok(())
+}
+
 pub(super) fn fill(stage: &Stage) -> Result<()> {
     let (cluster, host) = (stage.cluster, stage.server());
     // The count ends the loop on a file system that reserves nothing for fallocate(2).

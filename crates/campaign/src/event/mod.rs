@@ -7,6 +7,7 @@ mod maintenance;
 mod network;
 mod options;
 mod pauses;
+mod spares;
 mod stage;
 
 use anyhow::Result;
@@ -20,8 +21,8 @@ pub(crate) use stage::{Declined, Stage};
 pub(crate) static EVENTS: &[Event] = {
     use Harm::{AllServers, ClientLink, Disk, EachServer, Mount, Network, Nothing, Server, Site};
     use Mark::{
-        Accuses, AddsCopy, CutsPower, HarmsOlderPieces, Moves, NeedsBackup, NeedsMover, NeedsOlder, NeedsReplicas,
-        NeedsTwoSets,
+        Accuses, AddsCopy, CutsPower, HarmsOlderPieces, Moves, NeedsBackup, NeedsMover, NeedsNewServer, NeedsOlder,
+        NeedsReplicas, NeedsThreeCopies, NeedsTwoSets, Rots, UsesSpare,
     };
     &[
         row("kill-brick", Server, &[], crashes::brick, "A server's bricks are killed, and its daemon starts them again"),
@@ -33,6 +34,7 @@ pub(crate) static EVENTS: &[Event] = {
         row("power-cut", Server, &[CutsPower], crashes::power_cut, "A server loses power and all that is not synced"),
         row("blackout", AllServers, &[CutsPower], crashes::blackout, "All servers lose power"),
         row("fail-disk", Server, &[CutsPower], disks::fail, "A server's disk answers EIO until the server is started again"),
+        row("rot", Nothing, &[NeedsReplicas, Rots], disks::rot, "Bits flip in a server's files, and a scrub begins"),
         row("fill-disk", Server, &[HarmsOlderPieces], disks::fill, "Another program takes all blocks or inodes of a disk"),
         row("cut-server", Server, &[], network::server, "A server is cut off, silently or by a firewall that rejects"),
         row("cut-one-way", Server, &[], network::one_way, "A server can only send, or only receive"),
@@ -53,6 +55,10 @@ pub(crate) static EVENTS: &[Event] = {
         row("new-keys", Nothing, &[], maintenance::new_keys, "All hosts get new keys"),
         row("grow", Nothing, &[Moves], bricks::grow, "A replica set is added, and the volume is rebalanced"),
         row("shrink", Nothing, &[Moves, NeedsTwoSets], bricks::shrink, "A replica set is emptied and removed, often just after a new one has come"),
+        row("grow-by-one", Nothing, &[Moves, NeedsNewServer], bricks::grow_by_one, "The volume grows onto one more server"),
+        row("move-bricks", EachServer, &[NeedsNewServer, NeedsThreeCopies], bricks::move_bricks, "A volume of four sets grows onto one more server"),
+        row("lose-disk", Server, &[CutsPower, NeedsReplicas, NeedsNewServer, UsesSpare], spares::lose_disk, "A disk fails until a spare has its bricks"),
+        row("lose-server", Server, &[CutsPower, NeedsReplicas, NeedsNewServer, UsesSpare], spares::lose_server, "A server is off until a spare has its bricks"),
         row("exchange-disk", Disk, &[NeedsReplicas], bricks::exchange, "A brick starts empty after reset-brick"),
         row("replace-brick", Disk, &[NeedsReplicas], bricks::replace, "A new brick takes the place of another"),
         row("restore-disk", Disk, &[NeedsReplicas, NeedsBackup], disks::restore, "A server's bricks go back to the round's start"),
@@ -85,6 +91,11 @@ const fn row(
 impl Event {
     pub(crate) fn has(&self, mark: Mark) -> bool {
         self.marks.contains(&mark)
+    }
+
+    /// Whether the aimed server's copy may be an empty brick afterwards.
+    pub(crate) fn empties_a_brick(&self) -> bool {
+        self.harm == Harm::Disk || self.has(Mark::UsesSpare)
     }
 }
 
@@ -130,6 +141,13 @@ pub(crate) enum Mark {
     /// The replica count is one higher for a while.
     AddsCopy,
     NeedsTwoSets,
+    NeedsThreeCopies,
+    /// The round has a cluster of its own, with one more server than its layout.
+    NeedsNewServer,
+    /// The pool may give the server's bricks up. It must not do so while they have the only good copy.
+    UsesSpare,
+    /// See [`crate::rot`].
+    Rots,
     /// It reaches the bricks one after the other, so a change may succeed on one copy and leave the other behind.
     Accuses,
     /// The servers begin with the older program.

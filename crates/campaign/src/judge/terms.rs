@@ -125,7 +125,15 @@ mod tests {
             from,
             to: from + 5.0,
         };
-        let setup = Setup { layout, fs: FileSystem::Ext4, sharded: false, quota: false, glusterfs: false, acl: false };
+        let setup = Setup {
+            layout,
+            fs: FileSystem::Ext4,
+            sharded: false,
+            quota: false,
+            checksums: false,
+            glusterfs: false,
+            acl: false,
+        };
         let terms = Terms::new(setup, &[strike(events[0], 10.0), strike(events[1], 20.0)], 8.0);
         terms.errors.iter().find(|excuse| excuse.party == Party::All).map(|excuse| excuse.from)
     }

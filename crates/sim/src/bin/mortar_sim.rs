@@ -193,6 +193,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
         if ![
             "--pairs",
             "--new-disk",
+            "--spare",
             "--cut-site",
             "--no-witness",
             "--event",
@@ -249,6 +250,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             "--leads" => arguments.setup.leads = true,
             "--trace" => arguments.setup.with_text = true,
             "--pairs" => arguments.pairs = true,
+            "--spare" => arguments.draw_by("--spare", pair::draw_with_spare),
             "--new-disk" => arguments.draw_by("--new-disk", pair::draw_with_new_disk),
             "--cut-site" => arguments.draw_by("--cut-site", pair::draw_with_cut_site),
             "--no-witness" => arguments.draw_by("--no-witness", pair::draw_without_witness),

@@ -1,4 +1,4 @@
-//! An admin exchanges a brick's disk. The decisions are the pool's own, and the steps follow those of its daemon.
+//! An admin exchanges a brick's disk, or the pool replaces a lost brick. The decisions are the pool's own, and the steps follow those of its daemon.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +34,23 @@ impl Exchange {
             }
             sleep(POLL).await;
         }
+    }
+
+    /// The brick is lost, and cannot be asked what it has. It returns as it is if the pool keeps refusing after its `wait`.
+    pub(super) async fn run_for_lost(self, wait: Duration) {
+        self.note("is lost");
+        self.brick.set_in_service(false);
+        sleep(wait).await;
+        for _ in 0..ATTEMPTS / 3 {
+            let said: Vec<_> = self.others().map(|other| (name(other), self.testimony(other))).collect();
+            let is_complete = |other: &Brick| Some(other.id) != self.arbiter && !behind(&said).contains(&name(other));
+            if self.others().all(Brick::answers) && self.others().any(is_complete) && self.may_leave() {
+                return self.exchange(Duration::ZERO).await;
+            }
+            sleep(POLL).await;
+        }
+        self.note("returns");
+        self.brick.set_in_service(true);
     }
 
     async fn exchange(self, takes: Duration) {

@@ -88,7 +88,7 @@ impl Faults {
                 let with_host = self.rng.chance(50);
                 lasting.spawn(async move { part.pause(client, 2 * lasts, with_host).await });
             }
-            Event::NewDisk => {
+            Event::NewDisk | Event::LostBrick => {
                 let copies = self.scenario.bricks();
                 let exchange = Exchange {
                     set: self.bricks[at - at % copies..][..copies].to_vec(),
@@ -98,7 +98,11 @@ impl Faults {
                     stage: self.stage.clone(),
                 };
                 // Only a part, so that the other event mostly meets the filling.
-                lasting.spawn(exchange.run(Duration::from_millis(lasts / 4)));
+                let takes = Duration::from_millis(lasts / 4);
+                match event {
+                    Event::NewDisk => lasting.spawn(exchange.run(takes)),
+                    _ => lasting.spawn(exchange.run_for_lost(takes)),
+                };
             }
             Event::Blackout => drop(lasting.spawn(part.cut_all_power())),
             Event::Outage => drop(lasting.spawn(async move { part.outage(lasts).await })),

@@ -1,6 +1,6 @@
 //! Seeds in which exactly two events meet; `crates/sim/README.md` says how to run more.
 
-use mortar_sim::pair::{draw, draw_with_cut_site, draw_with_new_disk, draw_without_witness};
+use mortar_sim::pair::{draw, draw_with_cut_site, draw_with_new_disk, draw_with_spare, draw_without_witness};
 use mortar_sim::run::run;
 use mortar_sim::scenario::Setup;
 
@@ -38,6 +38,13 @@ fn check_with_new_disk(seeds: impl IntoIterator<Item = u64>) {
 #[test]
 fn the_promises_hold_when_an_event_meets_a_new_disk() {
     check_with_new_disk(0..30);
+}
+
+#[test]
+fn the_promises_hold_when_an_event_meets_a_brick_that_the_pool_may_replace() {
+    for setup in (0..20).map(draw_with_spare) {
+        assert_eq!(run(&setup).failure, None, "{setup:?}");
+    }
 }
 
 #[test]
