@@ -50,6 +50,8 @@ impl Kind {
 pub(crate) fn run(options: &BesideOptions, mortar: &Path, own: &Path) -> Result<()> {
     let lab = System::Mortar.start(mortar)?;
     let host = lab.host("gfs1");
+    // With checksums every read goes through the brick. An older program has none to disable.
+    host.ok("! gluster volume bitrot imap0 scrub status || gluster volume bitrot imap0 disable")?;
     for (place, options) in MOUNTS {
         host.ok(&format!("mkdir -p {place} && mount -t glusterfs -o '{options}' gfs1:/imap0 {place}"))?;
     }

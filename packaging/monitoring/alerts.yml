@@ -167,6 +167,31 @@ groups:
         annotations:
           summary: 'A rebalance or a removal of bricks does not go on.'
           description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain rebalance-waits'
+      - alert: MortarGrowthWaits
+        expr: max without (instance, job) (mortar_finding{code="growth-waits"}) > 0
+        annotations:
+          summary: 'The growth of a volume does not go on.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain growth-waits'
+      - alert: MortarReplacementDue
+        expr: max without (instance, job) (mortar_finding{code="replacement-due"}) > 0
+        annotations:
+          summary: 'A lost brick is about to be replaced by a new one in a spare.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain replacement-due'
+      - alert: MortarReplacementHeld
+        expr: max without (instance, job) (mortar_finding{code="replacement-held"}) > 0
+        annotations:
+          summary: 'A lost brick is not replaced, although the pool has spares.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain replacement-held'
+      - alert: MortarSpareUnfit
+        expr: max without (instance, job) (mortar_finding{code="spare-unfit"}) > 0
+        annotations:
+          summary: 'A spare could not take a brick.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain spare-unfit'
+      - alert: MortarMaintenance
+        expr: max without (instance, job) (mortar_finding{code="maintenance"}) > 0
+        annotations:
+          summary: 'The pool is in maintenance, and changes no brick by itself.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain maintenance'
       - alert: MortarReplicasTogether
         expr: max without (instance, job) (mortar_finding{code="replicas-together"}) > 0
         annotations:

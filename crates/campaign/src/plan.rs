@@ -60,6 +60,19 @@ fn pick<T: Copy>(chance: &mut StdRng, choices: &[T]) -> T {
 impl Plan {
     /// A round with this pair, if the promises cover one. It does not depend on earlier rounds, so it can be replayed.
     fn find(settings: &Settings, round: u32, setup: Setup, pair: Pair) -> Option<Self> {
+        let has = |mark| pair.iter().any(|event| event.has(mark));
+        let copies = setup.layout.copies();
+        let misfits = [
+            has(Mark::NeedsOlder) && (setup.quota || has(Mark::Rots)),
+            has(Mark::Rots) && (!setup.checksums || has(Mark::AddsCopy) || has(Mark::NeedsBackup)),
+            has(Mark::NeedsReplicas) && copies == 1,
+            has(Mark::NeedsMover) && !pair[0].has(Mark::Moves),
+            has(Mark::AddsCopy) && copies > 2,
+            has(Mark::NeedsThreeCopies) && setup.layout != Layout::Replica3,
+        ];
+        if misfits.contains(&true) {
+            return None;
+        }
         let mut chance = StdRng::seed_from_u64(settings.seed.rotate_left(32) ^ u64::from(round));
         (0..ATTEMPTS)
             .map(|_| Self::draw(settings, round, setup, pair, &mut chance))
@@ -126,19 +139,15 @@ impl Plan {
         (self.round as usize).is_multiple_of(ROUNDS_PER_CLUSTER)
     }
 
-    /// Whether each event finds what it needs.
+    /// Whether each event finds what it needs, with the aims and the timing that were drawn.
     fn is_possible(&self) -> bool {
         let [first, second] = self.blows;
         let overlap = self.timing == Timing::During;
         let both = |harm| first.event.harm == harm && second.event.harm == harm;
         let obstacles = [
             self.works.is_empty(),
-            self.setup.quota && self.starts_older(),
-            self.has(Mark::Rots) && (!self.setup.checksums || self.starts_older() || !crate::rot::keeps_a_copy(self)),
-            self.has(Mark::NeedsReplicas) && self.setup.layout.copies() == 1,
-            self.has(Mark::NeedsMover) && !(first.event.has(Mark::Moves) && overlap),
-            self.has(Mark::AddsCopy) && self.setup.layout.copies() > 2,
-            self.has(Mark::NeedsThreeCopies) && self.setup.layout != Layout::Replica3,
+            self.has(Mark::Rots) && !crate::rot::keeps_a_copy(self),
+            self.has(Mark::NeedsMover) && !overlap,
             overlap && first.event.has(Mark::AddsCopy) && second.event.has(Mark::AddsCopy),
             first.event.has(Mark::NeedsOlder) && second.event.has(Mark::NeedsOlder),
             overlap && both(Harm::Mount) && first.aim.client == second.aim.client,

@@ -38,13 +38,13 @@ impl Disk {
 }
 
 /// The index of each brick's disk.
-pub type Set = Vec<usize>;
+pub type DiskSet = Vec<usize>;
 
 /// A volume, with its disks and the new ones.
 #[derive(Debug, Clone)]
 pub struct Site {
     pub disks: Vec<Disk>,
-    pub sets: Vec<Set>,
+    pub sets: Vec<DiskSet>,
     /// The last brick of each set is an arbiter.
     pub has_arbiters: bool,
     /// Snapshots keep a file that is rebalanced on its old bricks.
@@ -54,7 +54,7 @@ pub struct Site {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     /// The present sets, in which some bricks may have moved, and then the new ones.
-    pub sets: Vec<Set>,
+    pub sets: Vec<DiskSet>,
     pub bytes_before: u64,
     pub bytes_after: u64,
     pub bytes_to_write: u64,
@@ -71,7 +71,7 @@ pub enum NoPlan {
     NoRoom { disk: usize },
 }
 
-pub fn bricks_on(sets: &[Set], disk: usize) -> usize {
+pub fn bricks_on(sets: &[DiskSet], disk: usize) -> usize {
     sets.iter().flatten().filter(|it| **it == disk).count()
 }
 
@@ -89,7 +89,7 @@ impl Site {
         counts.dedup();
         let before = self.size(&self.sets);
         let arranged = counts.iter().map(|wanted| Draft::new(self, wanted).arrange());
-        let larger: Vec<(u64, Vec<Set>)> =
+        let larger: Vec<(u64, Vec<DiskSet>)> =
             arranged.map(|sets| (self.size(&sets), sets)).filter(|(size, _)| *size > before + before / 1000).collect();
         let gain = |size: u64| (size - before) as f64;
         let best = larger.iter().map(|(size, _)| *size).max().ok_or(NoPlan::NoGain)?;
@@ -118,23 +118,23 @@ impl Site {
     }
 
     /// For each set, the least share that one of its copies has of its disk's `bytes`.
-    fn shares_of(&self, sets: &[Set], bytes: fn(&Disk) -> u64) -> Vec<u64> {
+    fn shares_of(&self, sets: &[DiskSet], bytes: fn(&Disk) -> u64) -> Vec<u64> {
         let counts: Vec<usize> = (0..self.disks.len()).map(|disk| bricks_on(sets, disk)).collect();
         let share = |disk: &usize| bytes(&self.disks[*disk]) / counts[*disk] as u64;
         sets.iter().map(|set| self.data(set).iter().map(share).min().unwrap_or(0)).collect()
     }
 
-    fn size(&self, sets: &[Set]) -> u64 {
+    fn size(&self, sets: &[DiskSet]) -> u64 {
         self.shares_of(sets, |disk| disk.bytes_total).iter().sum()
     }
 
     /// The part of the files that each set gets.
-    fn parts(&self, sets: &[Set]) -> Vec<f64> {
+    fn parts(&self, sets: &[DiskSet]) -> Vec<f64> {
         let all = self.size(sets).max(1) as f64;
         self.shares_of(sets, |disk| disk.bytes_total).iter().map(|size| *size as f64 / all).collect()
     }
 
-    fn estimate(&self, sets: Vec<Set>) -> Result<Plan, NoPlan> {
+    fn estimate(&self, sets: Vec<DiskSet>) -> Result<Plan, NoPlan> {
         let held = self.shares_of(&self.sets, Disk::used);
         let (all, before, after) = (held.iter().sum::<u64>(), self.parts(&self.sets), self.parts(&sets));
         let shift = after.iter().enumerate().map(|(at, part)| (part - before.get(at).unwrap_or(&0.0)).max(0.0));
@@ -175,7 +175,7 @@ impl Site {
 /// Sets on their way to wanted numbers of bricks.
 struct Draft<'a> {
     site: &'a Site,
-    sets: Vec<Set>,
+    sets: Vec<DiskSet>,
     /// How many more bricks each disk should get; negative if it has too many.
     lacks: Vec<isize>,
     /// The arbiters have disks of their own, which take as many as there are.
@@ -198,7 +198,7 @@ impl<'a> Draft<'a> {
         self.sets[0].len() - usize::from(self.are_arbiters_apart)
     }
 
-    fn arrange(mut self) -> Vec<Set> {
+    fn arrange(mut self) -> Vec<DiskSet> {
         let may_move = self.site.data(&self.sets[0]).len() > COPIES_LEFT_MIN;
         let lacking: isize = self.lacks.iter().map(|lack| if may_move { *lack } else { (*lack).max(0) }).sum();
         let new_sets = lacking.max(0) / self.width().cast_signed();
@@ -252,10 +252,10 @@ impl<'a> Draft<'a> {
     }
 
     /// A set on the hosts that lack most.
-    fn next_set(&self) -> Option<Set> {
+    fn next_set(&self) -> Option<DiskSet> {
         let mut hosts: Vec<(isize, usize)> = self.lacking_hosts().into_values().collect();
         hosts.sort_by_key(|(lack, disk)| (Reverse(*lack), *disk));
-        let mut set: Set = hosts.get(..self.width())?.iter().map(|(_, disk)| *disk).collect();
+        let mut set: DiskSet = hosts.get(..self.width())?.iter().map(|(_, disk)| *disk).collect();
         let arbiters_on = |disk: &usize| self.sets.iter().filter(|set| set.last() == Some(disk)).count();
         if self.are_arbiters_apart {
             let is_free = |disk: &usize| set.iter().all(|it| self.host(*it) != self.host(*disk));
@@ -289,7 +289,7 @@ mod tests {
 
     /// Half-full disks with the sets, in which each letter is a host, and one more host with an empty disk.
     fn site(sets: &str) -> Site {
-        let sets: Vec<Set> =
+        let sets: Vec<DiskSet> =
             sets.split(' ').map(|set| set.bytes().map(|host| usize::from(host - b'A')).collect()).collect();
         let hosts = sets.iter().flatten().max().unwrap() + 1;
         let disks = (0..=hosts).map(|host| disk(host, SIZE, if host < hosts { SIZE / 2 } else { 0 })).collect();
@@ -297,7 +297,7 @@ mod tests {
     }
 
     fn letters(plan: &Plan) -> String {
-        let of = |set: &Set| set.iter().map(|disk| char::from(b'A' + *disk as u8)).collect::<String>();
+        let of = |set: &DiskSet| set.iter().map(|disk| char::from(b'A' + *disk as u8)).collect::<String>();
         plan.sets.iter().map(of).collect::<Vec<_>>().join(" ")
     }
 

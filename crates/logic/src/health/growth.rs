@@ -15,7 +15,7 @@ use crate::pool::{NewBrick, TaskState, Volume, VolumeState};
 const JOBS_MAX: usize = 4;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action<'a> {
+pub enum GrowthAction<'a> {
     Replace {
         from: &'a NewBrick,
         to: &'a NewBrick,
@@ -66,7 +66,7 @@ pub enum Wait {
 }
 
 /// `None` if the volume is not growing.
-pub fn next<'a>(observed: &Observation<'_>, volume: &'a Volume) -> Option<Result<Action<'a>, Wait>> {
+pub fn next<'a>(observed: &Observation<'_>, volume: &'a Volume) -> Option<Result<GrowthAction<'a>, Wait>> {
     let growth = volume.growth_under_way()?;
     Some(action(observed, volume, growth, growth.current_step()?))
 }
@@ -76,7 +76,7 @@ fn action<'a>(
     volume: &Volume,
     growth: &Growth,
     step: &'a GrowthStep<NewBrick>,
-) -> Result<Action<'a>, Wait> {
+) -> Result<GrowthAction<'a>, Wait> {
     let obstacles = [
         (growth.state == GrowthState::Paused, Wait::Paused),
         (observed.state.spares.is_in_maintenance && !growth.has_job(), Wait::Maintenance),
@@ -92,25 +92,25 @@ fn action<'a>(
                 // A spare may have brought the set to the new host meanwhile.
                 let mut others = volume.set_of(place).filter(|other| *other != place);
                 match others.any(|other| Some(volume.bricks[other].node) == to.node) {
-                    true => return Ok(Action::LeaveOut),
-                    false => Action::Replace { from, to },
+                    true => return Ok(GrowthAction::LeaveOut),
+                    false => GrowthAction::Replace { from, to },
                 }
             }
-            (None, Some(_)) => Action::Erase { old: from, new: to },
-            _ => return Ok(Action::LeaveOut),
+            (None, Some(_)) => GrowthAction::Erase { old: from, new: to },
+            _ => return Ok(GrowthAction::LeaveOut),
         },
         GrowthStep::Add { .. } => match step.new_bricks() {
-            bricks if bricks.iter().any(|brick| volume.place_of(brick).is_some()) => return Ok(Action::Advance),
-            bricks => Action::Add(bricks),
+            bricks if bricks.iter().any(|brick| volume.place_of(brick).is_some()) => return Ok(GrowthAction::Advance),
+            bricks => GrowthAction::Add(bricks),
         },
         GrowthStep::Rebalance if growth.has_job() => {
             return match volume.task.as_ref().map(|task| task.state) {
                 Some(TaskState::InProgress) => Err(Wait::Rebalancing),
                 Some(TaskState::Stopped | TaskState::Failed) => Err(Wait::JobEnded(volume.name.clone())),
-                Some(TaskState::Completed) | None => Ok(Action::EndJob),
+                Some(TaskState::Completed) | None => Ok(GrowthAction::EndJob),
             };
         }
-        GrowthStep::Rebalance => Action::StartJob,
+        GrowthStep::Rebalance => GrowthAction::StartJob,
     };
     check_whole(observed, volume)?;
     match step.new_bricks().into_iter().find(|brick| brick.node.and_then(|node| observed.report(node)).is_none()) {
@@ -216,14 +216,14 @@ mod tests {
         changed(Pool::replica_3().guarded().spare_on(4), GrowthChange::Begin { growth })
     }
 
-    fn assert_next(pool: &Pool, expected: Result<Action<'_>, Wait>) {
+    fn assert_next(pool: &Pool, expected: Result<GrowthAction<'_>, Wait>) {
         let observed = pool.observed();
         assert_eq!(next(&observed, &observed.state.volumes["imap0"]), Some(expected));
     }
 
     #[test]
     fn a_brick_moves_only_while_the_volume_has_all_its_copies() {
-        assert_next(&moving(), Ok(Action::Replace { from: &brick(3), to: &brick(4) }));
+        assert_next(&moving(), Ok(GrowthAction::Replace { from: &brick(3), to: &brick(4) }));
         assert_eq!(moving().found(), [""; 0]);
         assert_next(&moving().told(1, |it| it.bricks[0].accuses = true), Err(Wait::Healing));
         assert_next(&moving().without(2, Trouble::Silent), Err(Wait::BrickDown(brick(2).at())));
@@ -237,10 +237,10 @@ mod tests {
         assert_next(&moved, Err(Wait::Starting));
         let report = moved.observed().nodes[&Uuid::from_u128(1)].report.clone().unwrap().bricks;
         let filled = moved.told(4, |it| it.bricks = report);
-        assert_next(&filled, Ok(Action::Erase { old: &brick(3), new: &brick(4) }));
+        assert_next(&filled, Ok(GrowthAction::Erase { old: &brick(3), new: &brick(4) }));
         assert_next(&filled.told(4, |it| it.bricks[0].is_whole = false), Err(Wait::Healing));
         let in_spare = NewBrick { path: "/spare/bricks/imap0.0".to_owned(), ..brick(4) };
-        assert_next(&replaced(moving(), 3, in_spare.clone()), Ok(Action::LeaveOut));
-        assert_next(&replaced(moving(), 2, in_spare), Ok(Action::LeaveOut));
+        assert_next(&replaced(moving(), 3, in_spare.clone()), Ok(GrowthAction::LeaveOut));
+        assert_next(&replaced(moving(), 2, in_spare), Ok(GrowthAction::LeaveOut));
     }
 }

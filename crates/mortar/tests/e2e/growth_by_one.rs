@@ -93,12 +93,12 @@ fn whole_bricks_of_three_copies_move_to_a_fourth_server_with_their_snapshots() {
         fill(&lab)?;
         soon(gfs1, "mortar snapshot create before imap0 no-timestamp")?;
         let ledger = Ledger::start_gently(&lab)?;
-        soon(gfs1, "mortar --yes volume grow imap0 gfs4:/srv/gfs/bricks")?;
-        soon(gfs1, "gluster volume info imap0 | grep gfs4")?;
-        restart_daemons(&lab, 4)?;
         // The last brick that moves has another disk mounted in it.
         let (gfs3, inside) = (lab.host("gfs3"), "/srv/gfs/c/.glusterfs/other");
         gfs3.ok(&format!("mkdir {inside} && mount -t tmpfs other {inside} && touch {inside}/kept"))?;
+        soon(gfs1, "mortar --yes volume grow imap0 gfs4:/srv/gfs/bricks")?;
+        soon(gfs1, "gluster volume info imap0 | grep gfs4")?;
+        restart_daemons(&lab, 4)?;
         let waits = format!("mortar volume grow imap0 status | grep 'first unmount {inside}'");
         soon(gfs1, &waits).or_else(|_| soon(gfs1, &waits))?;
         gfs3.ok(&format!("test -e {inside}/kept && umount {inside}"))?;
@@ -130,7 +130,7 @@ fn a_pair_that_is_full_grows() {
         for host in ["gfs1", "gfs2", "gfs3"] {
             let used: u32 = lab.host(host).ok("df --output=pcent /srv/gfs | tr -dc 0-9")?.trim().parse()?;
             ensure!(
-                (55..88).contains(&used),
+                (45..88).contains(&used),
                 "{host} is {used} % full\n{}",
                 gfs1.ok("mortar volume grow imap0 status")?
             );

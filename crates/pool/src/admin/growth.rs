@@ -9,7 +9,7 @@ use mortar_api::growth::{FollowGrowth, Grow, GrowthPlan, GrowthReport, GrowthSte
 use mortar_api::status::Disk;
 use mortar_api::volume::BrickRef;
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::growth::{self, NoPlan, Plan, Set, Site, bricks_on};
+use mortar_logic::growth::{self, DiskSet, NoPlan, Plan, Site, bricks_on};
 use mortar_logic::health::{self, Observation};
 use mortar_logic::pool::growth::{Growth, GrowthChange, GrowthRefusal, check_begin};
 use mortar_logic::pool::{Command, NewBrick, PoolConfig, Volume};
@@ -31,7 +31,7 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
 }
 
 /// A disk that has bricks of the volume, or will have.
-struct Place {
+struct VolumeDisk {
     node: Uuid,
     host: String,
     disk: Disk,
@@ -41,7 +41,7 @@ struct Place {
     is_named: bool,
 }
 
-impl Place {
+impl VolumeDisk {
     fn at(&self) -> BrickRef {
         BrickRef { host: self.host.clone(), path: self.disk.mounted_at.clone() }
     }
@@ -60,7 +60,7 @@ async fn grow(mortard: Arc<Mortard>, request: Grow) -> Result<GrowthPlan, Error>
     for at in &request.folders {
         let folders::Folder { at, node, disk } = folders::check(node, at, request.force, false).await?;
         let known = places.iter().position(|place| place.node == node && place.disk.mounted_at == disk.mounted_at);
-        let named = Place { node, host: at.host, disk, folder: Some(at.path), is_named: true };
+        let named = VolumeDisk { node, host: at.host, disk, folder: Some(at.path), is_named: true };
         match known.map(|index| &mut places[index]) {
             Some(place) if place.is_named => {
                 return Err(conflict(format!(
@@ -90,8 +90,8 @@ async fn grow(mortard: Arc<Mortard>, request: Grow) -> Result<GrowthPlan, Error>
 }
 
 /// The volume's disks, and its sets as indexes of them.
-fn present(observed: &Observation<'_>, volume: &Volume) -> Result<(Vec<Place>, Vec<Set>), Error> {
-    let (mut places, mut indexes) = (Vec::<Place>::new(), Vec::new());
+fn present(observed: &Observation<'_>, volume: &Volume) -> Result<(Vec<VolumeDisk>, Vec<DiskSet>), Error> {
+    let (mut places, mut indexes) = (Vec::<VolumeDisk>::new(), Vec::new());
     for brick in &volume.bricks {
         let disk = observed.brick_report(volume, brick).and_then(|report| report.disk.as_ref()).filter(|it| !it.silent);
         let disk = disk.ok_or_else(|| {
@@ -105,7 +105,7 @@ fn present(observed: &Observation<'_>, volume: &Volume) -> Result<(Vec<Place>, V
         if known.is_none() {
             let folder = Path::new(&brick.path).parent().filter(|_| brick.path != disk.mounted_at);
             let folder = folder.map(|folder| folder.display().to_string());
-            places.push(Place {
+            places.push(VolumeDisk {
                 node: brick.node,
                 host: brick.host.clone(),
                 disk: disk.clone(),
@@ -117,8 +117,8 @@ fn present(observed: &Observation<'_>, volume: &Volume) -> Result<(Vec<Place>, V
     Ok((places, indexes.chunks(volume.layout.set_len()).map(<[usize]>::to_vec).collect()))
 }
 
-fn site_of(volume: &Volume, places: &[Place], sets: Vec<Set>) -> Site {
-    let disk = |Place { node, disk, folder, is_named, .. }: &Place| growth::Disk {
+fn site_of(volume: &Volume, places: &[VolumeDisk], sets: Vec<DiskSet>) -> Site {
+    let disk = |VolumeDisk { node, disk, folder, is_named, .. }: &VolumeDisk| growth::Disk {
         host: *node,
         bytes_total: disk.bytes_total,
         bytes_free: disk.bytes_free,
@@ -133,7 +133,7 @@ fn site_of(volume: &Volume, places: &[Place], sets: Vec<Set>) -> Site {
     }
 }
 
-fn refused(volume: &Volume, places: &[Place], why: NoPlan) -> Error {
+fn refused(volume: &Volume, places: &[VolumeDisk], why: NoPlan) -> Error {
     let name = &volume.name;
     conflict(match why {
         NoPlan::NoGain => match places.iter().find(|place| place.folder.is_none()) {
@@ -162,13 +162,13 @@ fn refused(volume: &Volume, places: &[Place], why: NoPlan) -> Error {
 fn steps_of(
     state: &PoolConfig,
     volume: &Volume,
-    places: &[Place],
+    places: &[VolumeDisk],
     site: &Site,
     plan: &Plan,
 ) -> Vec<GrowthStep<NewBrick>> {
     let mut number = volume.next_brick;
     let mut brick_on = |disk: &usize| loop {
-        let Place { node, host, folder, .. } = &places[*disk];
+        let VolumeDisk { node, host, folder, .. } = &places[*disk];
         let folder = folder.as_deref().expect("a plan puts bricks only on disks with a folder").trim_end_matches('/');
         let brick =
             NewBrick { host: host.clone(), node: Some(*node), path: format!("{folder}/{}-{number}", volume.name) };
@@ -193,7 +193,7 @@ async fn check_directories(
     node: &Node,
     volume: &Volume,
     new: &[NewBrick],
-    places: &[Place],
+    places: &[VolumeDisk],
     force: bool,
 ) -> Result<(), Error> {
     let view = node.view();
@@ -214,8 +214,8 @@ async fn check_directories(
     BrickSetup::of(&view.state, volume.id, force, &beside_old).check(node, &view.state).await
 }
 
-fn shown(places: &[Place], site: &Site, plan: &Plan, steps: &[GrowthStep<NewBrick>]) -> GrowthPlan {
-    let disk = |(index, place): (usize, &Place)| PlannedDisk {
+fn shown(places: &[VolumeDisk], site: &Site, plan: &Plan, steps: &[GrowthStep<NewBrick>]) -> GrowthPlan {
+    let disk = |(index, place): (usize, &VolumeDisk)| PlannedDisk {
         at: place.at(),
         bytes_total: place.disk.bytes_total,
         bricks_before: bricks_on(&site.sets, index),

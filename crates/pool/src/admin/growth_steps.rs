@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mortar_api::brick::Add;
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::health::growth::{Action, next, worth_repeating};
+use mortar_logic::health::growth::{GrowthAction, next, worth_repeating};
 use mortar_logic::pool::change::ReplaceBrick;
 use mortar_logic::pool::growth::GrowthChange;
 use mortar_logic::pool::{Command, NewBrick, Volume};
@@ -65,7 +65,7 @@ async fn step(mortard: &Arc<Mortard>, name: &str) -> Result<(), Error> {
     let advance = |is_left_out| GrowthChange::Advance { id: growth.id, step: growth.done, is_left_out };
     let start_job = || GrowthChange::StartJob { id: growth.id, task: Uuid::new_v4() };
     let change = match action {
-        Action::Replace { from, to } => {
+        GrowthAction::Replace { from, to } => {
             let force = growth.force || folders::is_prepared(node, volume, to).await?;
             let replace = ReplaceBrick { volume: name.to_owned(), from: from.clone(), to: to.clone(), force };
             let (own, before, from) = (Arc::clone(mortard), volume.clone(), from.clone());
@@ -75,7 +75,7 @@ async fn step(mortard: &Arc<Mortard>, name: &str) -> Result<(), Error> {
             };
             return unless_changed(node, volume, &[to], replacing).await.map(drop);
         }
-        Action::Add(new) => {
+        GrowthAction::Add(new) => {
             let mut force = growth.force;
             for brick in &new {
                 force |= folders::is_prepared(node, volume, brick).await?;
@@ -84,7 +84,7 @@ async fn step(mortard: &Arc<Mortard>, name: &str) -> Result<(), Error> {
             let add = Add { volume: name.to_owned(), bricks, replica: None, arbiter: 0, force };
             return unless_changed(node, volume, &new, bricks::add(Arc::clone(mortard), add)).await.map(drop);
         }
-        Action::Erase { old, new } => {
+        GrowthAction::Erase { old, new } => {
             let (own, before, gone, new) = (Arc::clone(node), volume.clone(), old.clone(), new.clone());
             let discarding = async move {
                 check_whole(&own, &before, &new).await?;
@@ -96,13 +96,13 @@ async fn step(mortard: &Arc<Mortard>, name: &str) -> Result<(), Error> {
             folders::erase(node, volume, old).await?;
             advance(false)
         }
-        Action::StartJob => start_job(),
-        Action::EndJob => match &volume.task {
+        GrowthAction::StartJob => start_job(),
+        GrowthAction::EndJob => match &volume.task {
             Some(task) if worth_repeating(growth, &rebalance::gathered(mortard, volume, task).await) => start_job(),
             _ => advance(false),
         },
-        Action::Advance => advance(false),
-        Action::LeaveOut => advance(true),
+        GrowthAction::Advance => advance(false),
+        GrowthAction::LeaveOut => advance(true),
     };
     node.write(Command::ChangeGrowth { volume: name.to_owned(), change }).await.map(drop)
 }

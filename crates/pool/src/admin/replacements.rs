@@ -14,6 +14,7 @@ use mortar_logic::pool::{Brick, Command, Volume, VolumeState};
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use super::brick_placement::BrickSetup;
 use super::departure::Departure;
 use super::volume_locks::{self, Scope};
 use super::{bricks, folders};
@@ -121,6 +122,9 @@ async fn replace(mortard: &Arc<Mortard>, lost: &LostBrick<'_>, spare: &Spare) ->
         let good = lost.good_copies(&observed).unwrap_or_default();
         check_copies(node, &lost, &good.into_iter().map(|(brick, _)| brick).collect::<Vec<_>>()).await?;
         let force = spare.force || folders::is_prepared(node, lost.volume, &to).await?;
+        // An attempt that is sure to fail must not restart a rebalance.
+        let setup = BrickSetup::of(&view.state, lost.volume.id, force, std::slice::from_ref(&to));
+        setup.joining(true).check(node, &view.state).await?;
         let replace = ReplaceBrick { volume: name.clone(), from, to, force };
         without_rebalance(node, &name, bricks::exchange_for(Arc::clone(&own), replace, false)).await.map(|_| true)
     };

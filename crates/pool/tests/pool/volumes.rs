@@ -188,7 +188,7 @@ async fn options_are_set_told_and_reset() {
 
 /// Compares all options of a new replicated volume with `fixtures/volume-get-all.txt`.
 #[tokio::test(flavor = "multi_thread")]
-async fn all_options_are_those_of_glusterfs() {
+async fn all_options_but_the_checksums_are_those_of_glusterfs() {
     let node = Node::up("127.78.17.1", 34270).await;
     node.must(&replica_2("imap0", [node.brick("a"), node.brick("b")])).await;
     let all = node.must(&Get { name: "imap0".to_owned(), key: "all".to_owned() }).await;
@@ -201,9 +201,9 @@ async fn all_options_are_those_of_glusterfs() {
         .collect();
     let golden = include_str!("../fixtures/volume-get-all.txt");
     let theirs: Vec<&str> = golden.lines().skip(2).filter(|line| !line.is_empty()).collect();
-    for (ours, theirs) in ours.iter().zip(&theirs) {
-        assert_eq!(ours, theirs);
-    }
+    let differing = ours.iter().zip(&theirs).filter(|(ours, theirs)| ours != *theirs);
+    let differing: Vec<Vec<&str>> = differing.map(|(ours, _)| ours.split_whitespace().collect()).collect();
+    assert_eq!(differing, [["features.bitrot", "on", "(DEFAULT)"]]);
     assert_eq!(ours.len(), theirs.len());
     node.end().await;
 }
