@@ -44,6 +44,12 @@ impl Record {
         Self { format: FORMAT, volume, brick: brick.into(), age: 0, others, session, is_alone }
     }
 
+    /// Gives a brick that takes another one's id an age that its predecessor cannot reach. That one may go on raising its
+    /// age among hosts that do not know of the change yet. `version` is the volume's, which every change raises.
+    pub fn succeed(&mut self, version: u64) {
+        self.age = self.age.max(version << u32::BITS);
+    }
+
     /// Whether the brick's host was down, and another brick may have served on.
     pub fn may_lack_changes(&self, session: Option<&str>) -> bool {
         !self.is_alone && self.session.is_some() && self.session.as_deref() != session
@@ -199,6 +205,20 @@ mod tests {
         one.hear(NAMES[1], 5);
         other.hear(NAMES[0], 5);
         assert_eq!(judge(&one, &[Other { record: other, is_whole: true }]), AgeVerdict::NoneIsBetter);
+    }
+
+    #[test]
+    fn a_successor_is_not_older_than_its_predecessor_has_become_beside_another_partner() {
+        let mut bricks = set(3);
+        for version in [4, 9] {
+            for _ in 0..1000 {
+                meet(&mut bricks, 0, |other| other == 1);
+            }
+            bricks[0] = Record::new(Uuid::nil(), NAMES[0]);
+            bricks[0].succeed(version);
+            assert_eq!(meet(&mut bricks, 0, |other| other == 2), AgeVerdict::Current);
+            assert_eq!(meet(&mut bricks, 0, |_| true), AgeVerdict::Current);
+        }
     }
 
     #[test]

@@ -205,7 +205,7 @@ fn parse(text: &[u8]) -> Result<Option<Record>, String> {
 /// of service is not written, and answers only to tell that the asker was set back.
 ///
 /// # Errors
-/// If the brick on the node `from` was replaced. Its successor has the same id, and would seem set back beside its age.
+/// If the brick on the node `from` was replaced, so that it does not start.
 pub(crate) async fn meet(ages: &Arc<Ages>, from: Uuid, request: &Meet) -> Result<Vec<Other>, Error> {
     let node = &ages.node;
     let view = node.view();
@@ -344,7 +344,9 @@ impl Admission for Gate {
 
 async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
     let joining = brick_state::joining(&own.path);
-    let record = match own.change(ages, |record| record.age == 0).await {
+    let added_at = (joining == Some(Joining::Added)).then_some(own.volume.version);
+    let begin = move |record: &mut Record| added_at.map(|version| record.succeed(version)).is_some() || record.age == 0;
+    let record = match own.change(ages, begin).await {
         Ok(record) => record,
         Err(Unfit::OfBrick(other)) => return Err(Refused::Never(strange_contents(own, &other))),
         Err(Unfit::Unusable(reason)) => {
