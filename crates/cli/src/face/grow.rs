@@ -67,7 +67,10 @@ pub(super) fn report(report: &GrowthReport) -> String {
             "The growth is stopped. If 'volume info' no longer lists {from}, remove that folder when the heal has ended.\n\
              To go on, give the first command again."
         ),
-        (GrowthState::Stopped, ..) => "The growth is stopped. The volume keeps the bricks that it has got, and a rebalance spreads the files over them.".to_owned(),
+        (GrowthState::Stopped, _, Some(GrowthStep::Rebalance)) => {
+            "The growth is stopped. To spread the files over the new bricks, run 'volume rebalance VOLUME start force'.".to_owned()
+        }
+        (GrowthState::Stopped, ..) => "The growth is stopped. To go on, give the first command again.".to_owned(),
         (GrowthState::Paused, ..) => "The growth is paused. A heal that has begun goes on.".to_owned(),
         (GrowthState::InProgress, Some(waits), _) => format!("Now: {}{heal}.", waits.trim_end_matches('.')),
         (GrowthState::InProgress, None, _) => "The step is being taken.".to_owned(),

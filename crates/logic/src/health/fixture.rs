@@ -78,7 +78,7 @@ fn report() -> NodeReport {
 }
 
 fn reporting(report: NodeReport) -> SeenMember {
-    SeenMember { report: Some(report), connected: true, clock_ahead_ms: Some(0), is_public: false }
+    SeenMember { report: Some(report), connected: true, clock_ahead_ms: Some(0), ..SeenMember::default() }
 }
 
 impl Pool {
@@ -124,7 +124,7 @@ impl Pool {
         self.state.volumes.get_mut("imap0").expect("is there")
     }
 
-    fn seen(&mut self, node: u128) -> &mut SeenMember {
+    pub(super) fn seen(&mut self, node: u128) -> &mut SeenMember {
         self.nodes.get_mut(&Uuid::from_u128(node)).expect("is a member")
     }
 

@@ -306,6 +306,11 @@ fn versions(observed: &Observation<'_>) -> Vec<Finding> {
     outdated(observed).into_iter().collect()
 }
 
+/// Whether the report is of a node whose upgrade has begun, and that of its pool has not ended.
+pub fn is_upgrading(report: &mortar_api::status::NodeReport, own_program: &str) -> bool {
+    !report.outdated.is_empty() || number(&report.program) > number(own_program)
+}
+
 /// Versions compare by their numbers.
 fn number(version: &str) -> Vec<u64> {
     version.split(|letter: char| !letter.is_ascii_digit()).filter_map(|part| part.parse().ok()).collect()

@@ -31,6 +31,8 @@ use mortar_api::status::{BrickReport, Finding, NodeReport, PoolStatus, Remedy, T
 use mortar_api::volume::BrickRef;
 use uuid::Uuid;
 
+pub use members::is_upgrading;
+
 use crate::pool::{Brick, Member, PoolConfig, Volume, VolumeState};
 use crate::terminal_text::shell_word;
 use faults::Fault;
@@ -59,6 +61,8 @@ pub struct SeenMember {
     pub clock_ahead_ms: Option<i64>,
     /// The member's name resolves to a public address.
     pub is_public: bool,
+    /// It is away, and its last report showed a newer program than some of its own processes or the local node have.
+    pub has_left_in_upgrade: bool,
 }
 
 /// The pool's state with all findings, the gravest first.

@@ -112,6 +112,7 @@ fn hold_of_pool(observed: &Observation<'_>) -> Option<Hold> {
     let away = members.keys().filter(|node| is_away(observed, **node)).count();
     let own_program = observed.report(observed.local).map(|report| &report.program);
     let is_upgrading = members.values().any(crate::pool::Member::is_left_to_glusterfs)
+        || observed.nodes.values().any(|seen| seen.has_left_in_upgrade)
         || observed.reports().any(|(_, report)| !report.outdated.is_empty() || Some(&report.program) != own_program);
     let holds = [
         (observed.state.spares.is_in_maintenance, Hold::Maintenance),
@@ -143,10 +144,9 @@ impl<'a> LostBrick<'a> {
         let node = self.brick().node;
         let is_silent = |trouble: &Trouble| matches!(trouble, Trouble::Silent | Trouble::Other { .. });
         let is_down = || observed.reports().all(|(_, report)| report.unreached.get(&node).is_some_and(is_silent));
-        // A write that misses a brick leaves an accusation.
-        let shows_use = |report: &BrickReport| report.rates.written_bytes_per_s > 0.0 && !report.accuses;
-        let is_used =
-            || self.others().filter_map(|(_, other)| observed.brick_report(self.volume, other)).any(shows_use);
+        // A write that misses the brick leaves an accusation on all that get it, and it needs all others for a quorum.
+        let others = || self.others().filter_map(|(_, other)| observed.brick_report(self.volume, other));
+        let is_used = || others().any(|it| it.rates.written_bytes_per_s > 0.0) && others().any(|it| !it.accuses);
         hold_of_pool(observed).or_else(|| match is_away(observed, node) {
             true if !is_down() => Some(Hold::HostMayRun),
             true if is_used() => Some(Hold::StillUsed),
@@ -386,6 +386,22 @@ mod tests {
         assert_eq!(hold(&lost.told(1, |it| it.bricks[0].rates.written_bytes_per_s = 1.0)), Hold::StillUsed);
         let five = pair().spare_on(4).spare_on(5);
         assert_eq!(hold(&five.without(2, Trouble::Silent).without(5, Trouble::Silent)), Hold::ManyAway(2));
+    }
+
+    #[test]
+    fn a_host_stays_that_a_client_writes_to_without_the_third_copy() {
+        let accuse = |report: &mut mortar_api::status::NodeReport| report.bricks[0].accuses = true;
+        let lost = Pool::replica_3().spare_on(4).without(3, Trouble::Silent).told(1, accuse);
+        let written = lost.told(1, |it| it.bricks[0].rates.written_bytes_per_s = 1.0);
+        assert_eq!(hold(&written), Hold::StillUsed);
+        assert_eq!(verdict(&written.told(2, accuse)), goes_to("gfs4"));
+    }
+
+    #[test]
+    fn a_host_stays_that_was_the_first_of_an_upgrade() {
+        let mut lost = pair().without(2, Trouble::Silent);
+        lost.seen(2).has_left_in_upgrade = true;
+        assert_eq!(hold(&lost), Hold::Upgrade);
     }
 
     #[test]

@@ -135,7 +135,12 @@ fn site_of(volume: &Volume, places: &[VolumeDisk], sets: Vec<DiskSet>) -> Site {
 
 fn refused(volume: &Volume, places: &[VolumeDisk], why: NoPlan) -> Error {
     let name = &volume.name;
+    let is_last_step = |it: &Growth| it.steps.get(it.done) == Some(&GrowthStep::Rebalance);
     conflict(match why {
+        NoPlan::NoGain if volume.growth.as_ref().is_some_and(is_last_step) => format!(
+            "Volume {name} would not get larger. Its last growth was stopped when it had all its bricks. To spread the \
+             files over them: mortar volume rebalance {name} start force"
+        ),
         NoPlan::NoGain => match places.iter().find(|place| place.folder.is_none()) {
             Some(place) => format!(
                 "Volume {name} would not get larger, because brick {} is a mount point, so no brick can be made beside it. \

@@ -47,12 +47,18 @@ pub(crate) async fn observation<'a>(node: &Node, observer: &Observer, state: &'a
 }
 
 async fn see(node: &Node, observer: &Observer, member: &Member) -> SeenMember {
-    let is_public = observer.public.read().contains(&member.uuid);
+    let unseen = SeenMember { is_public: observer.public.read().contains(&member.uuid), ..SeenMember::default() };
+    let reporting =
+        |report, clock_ahead_ms| SeenMember { report: Some(report), connected: true, clock_ahead_ms, ..unseen.clone() };
     if member.uuid == node.uuid() {
-        return SeenMember { report: Some(observer.report(node)), connected: true, clock_ahead_ms: None, is_public };
+        return reporting(observer.report(node), None);
     }
     if !node.peers.is_connected(member.uuid) {
-        return SeenMember { is_public, ..SeenMember::default() };
+        let was_upgrading = |last: &Remembered| health::is_upgrading(&last.report, env!("CARGO_PKG_VERSION"));
+        return SeenMember {
+            has_left_in_upgrade: observer.reports.lock().get(&member.uuid).is_some_and(was_upgrading),
+            ..unseen
+        };
     }
     let (asked, channel) = (now_ms(), node.channel(member.uuid));
     let answer = tokio::time::timeout(ANSWER_TIMEOUT, channel.call(&LocalReport {})).await;
@@ -64,17 +70,13 @@ async fn see(node: &Node, observer: &Observer, member: &Member) -> SeenMember {
             let ahead = report.clock_ms.cast_signed() - asked.midpoint(answered).cast_signed();
             let clock_ahead_ms = (answered.saturating_sub(asked) <= CLOCK_ANSWER_MAX_MS).then_some(ahead);
             reports.insert(member.uuid, Remembered { report: report.clone(), clock_ahead_ms, at: Instant::now() });
-            SeenMember { report: Some(report), connected: true, clock_ahead_ms, is_public }
+            reporting(report, clock_ahead_ms)
         }
         // The member's program is too old to know this request.
-        Ok(Err(CallError::Refused(_) | CallError::Format(_))) => {
-            SeenMember { connected: true, is_public, ..SeenMember::default() }
-        }
+        Ok(Err(CallError::Refused(_) | CallError::Format(_))) => SeenMember { connected: true, ..unseen },
         Ok(Err(_)) | Err(_) => match reports.get(&member.uuid).filter(|known| known.at.elapsed() < REMEMBERED_FOR) {
-            Some(Remembered { report, clock_ahead_ms, .. }) => {
-                SeenMember { report: Some(report.clone()), connected: true, clock_ahead_ms: *clock_ahead_ms, is_public }
-            }
-            None => SeenMember { is_public, ..SeenMember::default() },
+            Some(Remembered { report, clock_ahead_ms, .. }) => reporting(report.clone(), *clock_ahead_ms),
+            None => unseen,
         },
     }
 }
