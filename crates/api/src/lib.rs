@@ -13,6 +13,7 @@ pub mod growth;
 pub mod heal;
 pub mod history;
 pub mod metrics;
+pub mod mirror;
 pub mod peer;
 pub mod pool;
 pub mod process;

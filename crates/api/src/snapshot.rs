@@ -34,11 +34,17 @@ pub enum SnapshotOrigin {
     Session(String),
     /// Kubernetes, for the claim with this folder.
     Claim(String),
+    /// The mirror with the other site's volume of this id.
+    Mirror(Uuid),
 }
 
 impl SnapshotOrigin {
     pub const fn is_admin(&self) -> bool {
         matches!(self, Self::Admin)
+    }
+
+    pub const fn is_mirror(&self) -> bool {
+        matches!(self, Self::Mirror(_))
     }
 }
 
@@ -249,7 +255,21 @@ pub struct CopyProgress {
     pub names: u64,
     /// Names that are known to wait. More are found in each directory.
     pub names_left: u64,
+    /// Contents that differed, and were written.
     pub bytes: u64,
+    #[serde(default)]
+    pub bytes_compared: u64,
+    /// What is still to be compared of the files that are under way.
+    #[serde(default)]
+    pub bytes_left: u64,
+}
+
+impl CopyProgress {
+    /// At least this long, because only what is known so far counts.
+    pub fn seconds_left(&self, seconds_taken: u64) -> Option<u64> {
+        let of = |left: u64, done: u64| (u128::from(seconds_taken) * u128::from(left)).checked_div(done.into());
+        of(self.names_left, self.names).max(of(self.bytes_left, self.bytes_compared)).and_then(|it| it.try_into().ok())
+    }
 }
 
 /// The snapshots that a request has concerned.
@@ -372,6 +392,9 @@ pub struct Holdings {
     /// The brick has run for a while, and knows of nothing to heal.
     #[serde(default)]
     pub is_calm: bool,
+    /// It takes changes from no mount.
+    #[serde(default)]
+    pub is_closed: bool,
     /// The bytes that deleting each snapshot would free.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub frees: Vec<(u64, u64)>,

@@ -102,6 +102,9 @@ pub struct LeaderReport {
     pub failed_replacements: Vec<FailedReplacement>,
     /// By volume: why the current step of its growth has failed.
     pub failed_steps: BTreeMap<String, String>,
+    /// By the ids of the volume and of the other site's, as `ID/ID`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub mirrors: BTreeMap<String, crate::mirror::MirrorWork>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -137,6 +137,8 @@ pub struct VolumeSummary {
     /// `None`: it has neither snapshots nor a schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshots: Option<SnapshotSummary>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mirrors: Vec<crate::mirror::MirrorSummary>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -11,6 +11,7 @@ mod crew;
 mod event;
 mod judge;
 mod ledger;
+mod mirror;
 mod offline;
 mod plan;
 mod report;

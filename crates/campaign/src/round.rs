@@ -13,6 +13,7 @@ use crate::event::{self, Declined, Harm, Mark, Stage};
 use crate::judge::terms::{Strike, Terms};
 use crate::judge::{self, Breach, Fault};
 use crate::ledger::Answer;
+use crate::mirror::SecondSite;
 use crate::offline;
 use crate::plan::{Blow, Plan, Timing};
 use crate::rot::RottenFiles;
@@ -71,11 +72,17 @@ pub(crate) fn play<'a>(cluster: &'a Cluster, plan: &Plan, resting: &mut Option<C
     if settings.snapshots && snapshots::suit(plan) {
         outcome.check("snapshot", Album::begin(cluster, crew.folder_in_volume()).map(|begun| album = Some(begun)));
     }
+    let mut second_site = None;
+    if settings.mirror && snapshots::suit(plan) {
+        outcome.check("mirror", SecondSite::begin(cluster, plan.blows[0].aim.seed).map(|it| second_site = Some(it)));
+    }
     let has_ended = AtomicBool::new(false);
     let strikes = std::thread::scope(|scope| {
         scope.spawn(|| album.iter_mut().for_each(|album| album.take_until(&has_ended)));
+        let harassing = scope.spawn(|| second_site.iter().try_for_each(|site| site.harass_until(&has_ended)));
         let strikes = strike_pair(cluster, plan, crew.clock, &mut outcome);
         has_ended.store(true, Ordering::Relaxed);
+        outcome.check("second site", harassing.join().expect("it does not panic"));
         strikes
     });
     for (Blow { event, aim }, strike) in plan.blows.iter().zip(&strikes) {
@@ -117,6 +124,9 @@ pub(crate) fn play<'a>(cluster: &'a Cluster, plan: &Plan, resting: &mut Option<C
     }
     if let Some(album) = album {
         outcome.judge("snapshots", album.judge(!crew.blackouts.is_empty()));
+    }
+    if let Some(site) = second_site {
+        outcome.judge("mirror", site.judge());
     }
     if let Some(earlier) = resting.take() {
         retire(cluster, &earlier, &mut outcome)?;

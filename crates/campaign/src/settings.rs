@@ -53,6 +53,9 @@ pub struct Settings {
     /// Take snapshots all through each round whose events exchange no brick
     #[arg(long)]
     pub(crate) snapshots: bool,
+    /// In such rounds, mirror the volume to a second site that fails at random
+    #[arg(long, conflicts_with_all = ["older", "snapshots"])]
+    pub(crate) mirror: bool,
     /// Whether a volume has checksums
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub(crate) checksums: Option<bool>,
@@ -140,6 +143,7 @@ impl Settings {
             format!("--quota {} --pair {},{}", yes(setup.quota), first.event.name, second.event.name),
         ];
         words.extend(self.snapshots.then(|| "--snapshots".to_owned()));
+        words.extend(self.mirror.then(|| "--mirror".to_owned()));
         words.push(if self.rot { "--rot".to_owned() } else { format!("--checksums {}", yes(setup.checksums)) });
         words.extend(self.timing.map(|timing| format!("--timing {}", word(&timing))));
         words.extend((!self.without.is_empty()).then(|| format!("--without {}", self.without.join(","))));

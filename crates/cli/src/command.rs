@@ -122,6 +122,7 @@ pub enum Command {
     ChangeBitrot(ChangeBitrot),
     Scrub(Scrub),
     Snapshot(SnapshotCommand),
+    Mirror(crate::mirror::MirrorCommand),
     PoolStatus,
     /// `mortar top`, which refreshes its screen.
     PoolTop {
@@ -368,7 +369,7 @@ mod tests {
 
     #[test]
     fn commands_that_are_not_served_say_so_and_what_to_do() {
-        for line in ["volume geo-replication", "volume barrier v enable"] {
+        for line in ["volume statedump v", "volume barrier v enable"] {
             let Err(Misuse::Usage { why, .. }) = check(line) else { panic!("{line}") };
             assert!(why.contains("does not serve it. Instead: "), "{why}");
         }

@@ -61,6 +61,7 @@ pub enum Answer {
     Limits(LimitList),
     Sizes(Sizes),
     Scrub(ScrubStatus),
+    Mirrors(Vec<mortar_api::mirror::ListedMirror>),
     Snapshots(SnapshotList),
     SnapshotSettings(SnapshotSettings),
     Copied(Box<CopiedSnapshot>),
@@ -162,6 +163,7 @@ pub async fn execute(client: &Client, command: &Command) -> Result<Answer, CallE
         Command::Scrub(scrub) => Answer::Scrub(client.call(&scrub).await?),
         Command::Du(sizes) => Answer::Sizes(client.call(&sizes).await?),
         Command::Snapshot(command) => crate::snapshot::execute(client, command).await?,
+        Command::Mirror(command) => crate::mirror::execute(client, command).await?,
         // For `mortar top` this is only the first request; `crate::top` does the rest.
         Command::PoolStatus | Command::PoolTop { .. } => Answer::Pool(Box::new(client.call(&GetPoolStatus {}).await?)),
         Command::HealInfo { name, .. } | Command::HealCount { name, .. } => {

@@ -356,8 +356,17 @@ volume bitrot <volname> scrub-throttle {lazy|normal|aggressive}
 volume bitrot <volname> scrub-frequency {hourly|daily|weekly|biweekly|monthly}
 volume bitrot <volname> scrub {pause|resume|status|ondemand}")]
     Bitrot { name: String, words: Vec<String> },
-    #[command(hide = true)]
-    GeoReplication(Unserved),
+    /// Mirror a volume to a second site, fail over to it, and go back
+    #[command(override_usage = "volume geo-replication <VOLNAME> <HOST>::<VOLNAME> create [push-pem] [force]
+volume geo-replication <VOLNAME> accept <CODE>
+volume geo-replication <VOLNAME> [<HOST>::<VOLNAME>] {start|stop|pause|resume|delete} [force]
+volume geo-replication <VOLNAME> [<HOST>::<VOLNAME>] config [[!]{interval|bandwidth|checkpoint} [<value>]]
+volume geo-replication <VOLNAME> [<HOST>::<VOLNAME>] {promote|demote|failback|switchover} [force]
+volume geo-replication [<VOLNAME> [<HOST>::<VOLNAME>]] status [detail]")]
+    GeoReplication {
+        #[arg(allow_hyphen_values = true)]
+        words: Vec<String>,
+    },
 }
 
 /// The words of a command that is not served.

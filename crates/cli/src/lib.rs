@@ -17,6 +17,7 @@ pub mod globals;
 pub mod glusterfind;
 pub mod grammar;
 pub mod growth;
+mod mirror;
 pub mod plan;
 pub mod profile;
 pub mod prompt;

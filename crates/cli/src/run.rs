@@ -187,6 +187,7 @@ async fn perform(face: Face, globals: &Globals, command: &Command) -> Output {
     let timeout = match command {
         Command::VolumeVerify { .. } => globals.timeout.max(LONG_TIMEOUT),
         Command::Snapshot(command) if command.is_long() => globals.timeout.max(LONG_TIMEOUT),
+        Command::Mirror(command) if command.is_long() => globals.timeout.max(LONG_TIMEOUT),
         _ => globals.timeout,
     };
     let client = Client::new(&globals.socket, timeout).answered_by(globals.member.clone());

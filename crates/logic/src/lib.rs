@@ -13,6 +13,7 @@ pub mod late_error;
 pub mod listed;
 pub mod liveness;
 pub mod locks;
+pub mod mirror;
 pub mod overtaken;
 pub mod pace;
 pub mod pool;

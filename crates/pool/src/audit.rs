@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use mortar_api::access::AuditEntry;
 use mortar_logic::pool::Command;
 use mortar_logic::pool::access::AccessChange;
+use mortar_logic::pool::mirror::MirrorChange;
 use mortar_logic::pool::rotation::RotationChange;
+use mortar_logic::pool::snapshot::SnapshotChange;
 use mortar_sys::clock::now_ms;
 use parking_lot::Mutex;
 
@@ -135,6 +137,13 @@ fn tail(path: &Path) -> io::Result<Vec<AuditEntry>> {
 fn described(command: &Command) -> Option<String> {
     let change = match command {
         Command::ReportTask(_) | Command::Fence { .. } | Command::LiftFence { .. } => return None,
+        Command::ChangeSnapshots { change: SnapshotChange::Prepare | SnapshotChange::Expire { .. }, .. } => {
+            return None;
+        }
+        Command::ChangeSnapshots { change: SnapshotChange::Add { snapshot }, .. } if snapshot.origin.is_mirror() => {
+            return None;
+        }
+        Command::ChangeMirrors { change: MirrorChange::Steer { step, .. }, .. } if step.is_routine() => return None,
         Command::RotateKeys(RotationChange::Tick { .. }) => return None,
         Command::RotateKeys(RotationChange::Begin { .. }) => {
             return Some("have all hosts replace their keys".to_owned());

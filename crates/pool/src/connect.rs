@@ -5,6 +5,8 @@ use std::time::Duration;
 use mortar_api::{Error, ErrorKind};
 use mortar_client::{BrickClient, ConnectionState};
 use mortar_logic::pool::Volume;
+use mortar_logic::pool::snapshot::Snapshot;
+use mortar_logic::snapshot::RESTORER;
 use mortar_volume::graph::{Graph, GraphOptions};
 use mortar_wire::volfile::Volfile;
 
@@ -31,6 +33,23 @@ pub(crate) async fn serving(node: &Node, volume: &Volume, volfile: &str, process
     let unreachable = |why| Error::new(ErrorKind::Unreachable, format!("Volume {} does not serve: {why}", volume.name));
     graph.wait_up(UP_WITHIN).await.map_err(unreachable)?;
     Ok(graph)
+}
+
+/// # Errors
+/// A replica set has no brick that serves it.
+pub(crate) async fn to_snapshot(node: &Node, volume: &Volume, snapshot: &Snapshot) -> Result<Graph, Error> {
+    let graph = serving(node, volume, &volgen::snapshot(volume, snapshot, Trust::Trusted), "mortard").await?;
+    let copies = graph.bricks().len() / snapshot.sets;
+    if graph.bricks().chunks(copies).any(|set| !set.iter().any(|brick| is_up(brick))) {
+        let message = format!("No brick of a replica set serves {}. See 'snapshot status'.", snapshot.name);
+        return Err(Error::new(ErrorKind::Unreachable, message));
+    }
+    Ok(graph)
+}
+
+/// Connects as the one client that may change a closed volume.
+pub(crate) async fn as_restorer(node: &Node, volume: &Volume) -> Result<Graph, Error> {
+    serving(node, volume, &volgen::client(volume, Trust::Trusted), RESTORER).await
 }
 
 /// A volfile with the keys that a process of this node needs for a secured volume.

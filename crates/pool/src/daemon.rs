@@ -135,7 +135,7 @@ fn keep_in_touch(mortard: &Mortard, tasks: &mut JoinSet<()>) {
     tasks.spawn(membership::keep_membership(Arc::clone(node)));
 }
 
-/// Starts the supervisor, and the tasks that look after the ages of bricks, quota, snapshots, spares, growths and rebalances.
+/// Starts the supervisor, and the tasks that look after the ages of bricks, quota, snapshots, mirrors, spares, growths and rebalances.
 fn keep_processes(mortard: &Arc<Mortard>, tasks: &mut JoinSet<()>) {
     let supervisor = &mortard.supervisor;
     supervisor.ask_before_bricks_start(Arc::new(ages::Gate(Arc::downgrade(&mortard.ages))));
@@ -144,6 +144,7 @@ fn keep_processes(mortard: &Arc<Mortard>, tasks: &mut JoinSet<()>) {
     tasks.spawn(ages::keep(Arc::clone(&mortard.ages), Arc::clone(supervisor)));
     tasks.spawn(Arc::clone(&mortard.rounds).keep(Arc::clone(&mortard.node)));
     tasks.spawn(crate::snapshots::keep(Arc::clone(mortard)));
+    tasks.spawn(crate::mirror::keep(Arc::clone(mortard)));
     tasks.spawn(admin::keep_replacing(Arc::clone(mortard)));
     tasks.spawn(admin::keep_growing(Arc::clone(mortard)));
     let mortard = Arc::clone(mortard);

@@ -20,6 +20,7 @@
 //! | `mortard` | `Mortard`: all parts side by side, for the operations that need several |
 //! | `observe`, `heal`, `bricks` | this node's and the pool's state; questions about heal; brick directories, their ages and marks |
 //! | `quota` | the sizes of folders on the bricks; the rounds that share limits |
+//! | `mirror` | sends snapshots to a second site, and receives them |
 //! | `snapshots` | the cut that takes a snapshot; schedules, heals and lists of changes |
 //! | `supervisor` | the processes of bricks, heald and rebalances |
 //! | `clients` | port 24007: volfiles, portmap, the witness |
@@ -42,6 +43,7 @@ mod fixture;
 mod heal;
 mod hooks;
 mod members;
+mod mirror;
 mod mortard;
 mod observe;
 mod options;

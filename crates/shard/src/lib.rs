@@ -50,6 +50,11 @@ impl Shard {
     pub async fn store_times(&self) {
         steps::timers::pay_all(&self.layer).await;
     }
+
+    /// Removes the shards of removed files now. Returns false if some are left.
+    pub async fn sweep(&self) -> bool {
+        steps::sweep::completely(&self.layer).await
+    }
 }
 
 #[async_trait]

@@ -10,7 +10,7 @@ use mortar_wire::handshake::{
 use mortar_wire::header::Procedure;
 use mortar_wire::message::Message;
 use mortar_wire::portmap::{BrickByPortRequest, PortByBrickRequest, SignInRequest, SignOutRequest};
-use mortar_wire::programs::{DUMP, FOP, HANDSHAKE, PORTMAP, Program, dump, handshake, portmap};
+use mortar_wire::programs::{DUMP, FOP, HANDSHAKE, MIRROR, PORTMAP, Program, dump, handshake, mirror, portmap};
 use mortar_wire::xdr::Writer;
 
 use crate::site::{BRICK, VOLUME};
@@ -74,6 +74,8 @@ pub fn of_volfile_port(brick_key: &str) -> Vec<Row> {
         row(PORTMAP, portmap::BRICK_BY_PORT, &BrickByPortRequest { port: 9 }, Gets::Refusal(Errno::ENOENT)),
         row(PORTMAP, portmap::SIGN_OUT, &SignOutRequest { brick: brick(), port: 9, rdma_port: 0 }, Gets::Reply),
     ];
+    let of_mirror = [mirror::INTRODUCE, mirror::GREET, mirror::OFFER, mirror::ANSWER];
+    let others = others.into_iter().chain(of_mirror.map(|number| bare(MIRROR, number, Gets::GarbageArguments)));
     let volfiles = guarded.iter().chain(&of_witness).map(|key| getspec(key, Dict::new(), Errno::EACCES));
     of_every_port().into_iter().chain(volfiles).chain(others).collect()
 }

@@ -30,6 +30,19 @@ pub const CLI: Program = program("GlusterD svc cli", 1_238_463, 2);
 /// What glusterd speaks to its bricks and daemons.
 pub const BRICK: Program = program("brick operations", 4_867_634, 2);
 
+/// What the daemons of a mirror's two sites speak. Only Mortar has it.
+pub const MIRROR: Program = program("Mortar Mirror", 0x2d4d_4952, 1);
+
+/// Procedures of [`MIRROR`].
+pub mod mirror {
+    pub const INTRODUCE: u32 = 1;
+    pub const GREET: u32 = 2;
+    pub const OFFER: u32 = 3;
+    pub const ANSWER: u32 = 4;
+    /// A callback, for as long as an `OFFER` has no reply.
+    pub const ASK: u32 = 5;
+}
+
 /// Procedures of [`DUMP`].
 pub mod dump {
     pub const DUMP: u32 = 1;

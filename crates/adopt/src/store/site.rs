@@ -228,6 +228,7 @@ pub(super) fn volume(files: &Files, name: &str, node: Uuid, peers: &[SitePeer]) 
         snapshots: Default::default(),
         growth: None,
         has_checksums_by_default: false,
+        mirrors: Default::default(),
     };
     let quota_version = info.optional("quota-version")?.unwrap_or(0);
     Ok(SiteVolume { volume, unserved: unserved(&info)?, ports, task, quota_version })

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mortar_api::access::{Rights, SquashedUsers};
 use mortar_logic::guard::{Guard, NOT_LET_IN, Visitor};
-use mortar_logic::snapshot::{RESTORER, SNAPD_SUFFIX, split_view_name, view_id};
+use mortar_logic::snapshot::{RESTORER, SHOWN_SUFFIX, SNAPD_SUFFIX, split_view_name, view_id};
 use mortar_rpc::server::{Connection, Peer};
 use mortar_types::fop::Getxattr;
 use mortar_types::keys::{
@@ -35,6 +35,8 @@ pub(super) struct AdmittedClient {
     pub(super) root: Root,
     /// The snapshot that the client reads instead of the brick, or all that lies below `.snaps`.
     pub(super) view: Option<Arc<dyn Fops>>,
+    /// It may use the brick while that is closed to mounts.
+    pub(super) enters_closed: bool,
     /// See [`PAUSES`].
     pub(super) pauses: bool,
     /// The client has given the volume's password, and on a secured volume it is a member too.
@@ -178,11 +180,13 @@ async fn admit(
     reply.set("child_up", Value::Int(1));
     let process_uuid = text("process-uuid").ok_or_else(|| Refusal::new(Errno::EINVAL, "UUID not specified"))?;
     // GlusterFS's brick reports a wrong brick name only after the other checks, and compares no volume-id in that case.
+    let is_shown = wanted.ends_with(SHOWN_SUFFIX);
     let (wanted, snapshot) = split_view_name(wanted);
     let (wanted, is_snapd) = wanted.strip_suffix(SNAPD_SUFFIX).map_or((wanted, false), |brick| (brick, true));
     let is_ours = wanted == brick.name;
     if is_ours {
-        let volume_id = snapshot.map_or(brick.volume_id, |number| view_id(brick.volume_id, number));
+        let volume_id =
+            snapshot.filter(|_| !is_shown).map_or(brick.volume_id, |number| view_id(brick.volume_id, number));
         check_volume_id(volume_id, params)?;
         reply.set("volume-id", Value::str(volume_id.to_string()));
     }
@@ -205,11 +209,15 @@ async fn admit(
     let mut admission = judge(brick, &rules, connection, &identity, &process_uuid).await?;
     let process_name = text("process-name").unwrap_or_else(|| "unknown".to_owned());
     let is_of_pool = admission.trusted && super::session::is_of_pool(&process_name);
+    let enters_closed = is_of_pool || admission.trusted && process_name == RESTORER;
     describe_brick(brick, reply);
     if snapshot.is_none() && !is_snapd {
-        if brick.stack.store.is_closed() && !(is_of_pool || admission.trusted && process_name == RESTORER) {
+        if brick.stack.store.is_closed() && !enters_closed {
             // GlusterFS's clients would end after EACCES.
-            return Err(Refusal::new(Errno::EAGAIN, "The volume is stopped, and a snapshot is being restored"));
+            return Err(Refusal::new(
+                Errno::EAGAIN,
+                "The volume is being restored from a snapshot, or waits for a mirror's first copy",
+            ));
         }
         describe_tree(brick, &folder, reply).await;
     }
@@ -240,6 +248,7 @@ async fn admit(
     Ok(AdmittedClient {
         root,
         view,
+        enters_closed,
         pauses: params.contains(PAUSES),
         trusted,
         is_member: trusted || rules.guard.as_ref().is_some_and(|guard| guard.is_member(&visitor)),

@@ -196,6 +196,9 @@ impl Brick {
     pub async fn reconfigure(&self, options: ServerOptions) {
         *self.options.write() = Arc::new(options);
         let options = self.options();
+        if self.stack.store.is_closed() {
+            self.sessions().iter().for_each(|session| session.shut_out());
+        }
         // The guard comes first, because it seldom waits for a name server.
         let mut members = None;
         for session in self.sessions() {

@@ -30,7 +30,14 @@ impl Store {
         let (held, settings) = (self.brick.tree.past.held(), self.brick.tree.settings.get());
         let active = held.iter().copied().filter(|number| settings.snapshots.is_active(*number)).collect();
         let is_calm = self.pending_count() == 0 && !self.is_being_filled();
-        Holdings { held: held.into_iter().collect(), active, pid: std::process::id(), is_calm, frees: Vec::new() }
+        Holdings {
+            held: held.into_iter().collect(),
+            active,
+            pid: std::process::id(),
+            is_calm,
+            is_closed: self.is_closed(),
+            frees: Vec::new(),
+        }
     }
 
     /// See [`Holdings::frees`].

@@ -14,6 +14,7 @@ use anyhow::{Context, Result};
 use mortar_testkit::lab::{DiskFormat, Host, Lab, Options};
 use mortar_testkit::wait;
 
+use crate::mirror;
 use crate::settings::Settings;
 use crate::setup::{FRESH_CLIENT, FileSystem, GLUSTERFS_CLIENT, Setup};
 use servers::Condition;
@@ -37,7 +38,12 @@ impl Cluster {
     /// Makes the hosts, on which nothing runs yet.
     pub(crate) fn new(settings: &Settings, setup: Setup, has_new_server: bool) -> Result<Self> {
         let servers = 0..setup.layout.servers() + usize::from(has_new_server);
-        let clients = setup.clients().into_iter().chain([FRESH_CLIENT]).map(str::to_owned);
+        let clients = setup
+            .clients()
+            .into_iter()
+            .chain([FRESH_CLIENT])
+            .chain(settings.mirror.then_some(mirror::FAR))
+            .map(str::to_owned);
         let lab = Lab::start(&Options {
             hosts: servers.clone().map(server_name).chain(clients).collect(),
             aliases: Vec::new(),
@@ -71,6 +77,9 @@ impl Cluster {
             insist(self.settings.patience(), || self.admin(&format!("gluster peer probe {}", server_name(server))))?;
         }
         self.create_volume()?;
+        if self.settings.mirror {
+            mirror::found(self)?;
+        }
         self.setup.clients().into_iter().try_for_each(|client| self.mount(client))
     }
 

@@ -124,9 +124,7 @@ fn volume_command(volume: Volume) -> Result<Command, String> {
             Command::ClearLocks(ClearLocks { name, path, what: locks(&words)? })
         }
         Volume::Bitrot { name, words } => crate::bitrot::bitrot(name, &words)?,
-        Volume::GeoReplication(_) => {
-            return unserved("volume geo-replication", "copy with rsync or a backup program from a mount");
-        }
+        Volume::GeoReplication { words } => crate::mirror::mirror(&words)?,
         Volume::Help { .. } => return Err(String::new()),
     })
 }

@@ -144,6 +144,7 @@ fn success(command: &Command, answer: &Answer) -> Output {
         (Command::ChangeQuota(_), _) => Output::out("volume quota : success\n"),
         (Command::ListLimits(request), Answer::Limits(list)) => Output::out(quota::gluster_list(request, list)),
         (Command::Snapshot(command), answer) => Output::out(snapshot::gluster(command, answer)),
+        (Command::Mirror(command), answer) => super::mirror::gluster(command, answer),
         (_, Answer::Sizes(sizes)) => Output::out(quota::sizes(sizes)),
         (Command::PoolReplaceNode(_), _) => Output::out("pool replace-node: success\n"),
         (_, Answer::Versions(versions)) => Output::out(pool_status::pool_versions(versions)),
@@ -204,6 +205,7 @@ fn failure(command: &Command, why: &str) -> Output {
         Command::VolumeTop { .. } => format!("{why}\nvolume top unsuccessful"),
         Command::Snapshot(command) => snapshot::gluster_failure(command, why) + "\nSnapshot command failed",
         Command::ChangeBitrot(_) | Command::Scrub(_) => format!("Bitrot command failed : {why}"),
+        Command::Mirror(_) => format!("{why}\ngeo-replication command failed"),
         Command::ChangeQuota(_) => format!("quota command failed : {why}"),
         Command::ListLimits(_) => return Output::fail(format!("quota command failed : {why}"), 2),
         // GlusterFS's heal info is a program of its own: it complains on stdout and exits 254.

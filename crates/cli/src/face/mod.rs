@@ -13,6 +13,7 @@ pub mod gluster_status;
 pub(crate) mod grow;
 pub mod help;
 pub mod live;
+pub(crate) mod mirror;
 pub mod plain;
 mod plain_growth;
 mod plain_heal;

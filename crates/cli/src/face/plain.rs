@@ -100,6 +100,7 @@ fn success(command: &Command, answer: &Answer) -> Output {
         (Command::ChangeQuota(change), _) => Output::out(quota::plain_change(change)),
         (Command::ListLimits(request), Answer::Limits(list)) => Output::out(quota::plain_list(request, list)),
         (Command::Snapshot(command), answer) => Output::out(snapshot::plain(command, answer)),
+        (Command::Mirror(command), answer) => super::mirror::plain(command, answer),
         (Command::Grow(grow), Answer::GrowthPlan(plan)) => {
             let end = if grow.dry_run { "Nothing is changed.\n".to_owned() } else { super::grow::begun(&grow.volume) };
             Output::out(super::grow::plan(&grow.volume, plan) + &end)

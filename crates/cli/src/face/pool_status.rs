@@ -30,6 +30,10 @@ pub(super) fn render(status: &PoolStatus) -> Output {
     }
     text.push('\n');
     text.push_str(&(volumes(&status.volumes) + &snapshots(status)));
+    if status.volumes.iter().any(|volume| !volume.mirrors.is_empty()) {
+        let mirrors = status.volumes.iter().flat_map(|volume| volume.mirrors.iter().map(|it| (&volume.name[..], it)));
+        text.push_str(&format!("\n{}", super::mirror::rows(mirrors)));
+    }
     text.push('\n');
     text.push_str(&nodes(status));
     if !status.spares.spares.is_empty() {

@@ -63,10 +63,12 @@ fn change_line(change: &PathChange) -> String {
     format!("{sign} {from}{}{slash}\n", change.path)
 }
 
-/// The time left is that of the names which are known so far.
-pub(crate) fn progress(CopyProgress { names, names_left, bytes: copied }: CopyProgress, taken: Duration) -> String {
-    let left =
-        (taken.as_secs() * names_left).checked_div(names).map(|left| format!(", at least {} left", seconds(left)));
+pub(crate) fn progress(done: CopyProgress, taken: Duration) -> String {
+    let CopyProgress { names, names_left, bytes: copied, .. } = done;
+    let left = done
+        .seconds_left(taken.as_secs())
+        .filter(|left| *left > 0)
+        .map(|left| format!(", at least {} left", seconds(left)));
     let rate = bytes(copied as f64 / taken.as_secs_f64());
     format!("{names} of {} names, {} at {rate}/s{}", names + names_left, bytes(copied as f64), left.unwrap_or_default())
 }

@@ -81,6 +81,7 @@ fn answered(command: &Command, answer: &Answer) -> Output {
         (Command::ChangeQuota(_), _) => success(vec![node("volQuota", vec![])]),
         (Command::ListLimits(request), Answer::Limits(list)) => success(vec![quota::xml_list(request.unit, list)]),
         (Command::Snapshot(command), answer) => success(vec![snapshot::xml(command, answer)]),
+        (Command::Mirror(command), answer) => success(vec![super::mirror::xml(command, answer)]),
         (Command::Growth(growth), answer) => match xml_growth::answered(growth, answer) {
             Some(children) => Output::out(document(children)),
             None => gluster::render(command, &Ok(answer.clone())),

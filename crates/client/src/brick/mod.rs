@@ -92,11 +92,19 @@ impl BrickClient {
     /// Whether a request that has lacked a brick for `waited` should go on waiting for this one.
     pub fn is_awaited(&self, waited: Duration) -> bool {
         let patience = self.patience();
-        // Calls fail a moment before the end of their connection is noted.
-        let is_ending = self.shared.link.load().as_ref().is_some_and(|link| link.connection.is_closed());
         let is_absent =
             || self.shared.absence.lock().is_some_and(|absence| absence.is_awaited(patience, Instant::now()));
-        waited < patience && (is_ending || is_absent())
+        waited < patience && (self.is_ending() || is_absent())
+    }
+
+    /// Calls fail a moment before the end of their connection is noted.
+    fn is_ending(&self) -> bool {
+        self.shared.link.load().as_ref().is_some_and(|link| link.connection.is_closed())
+    }
+
+    /// As [`Fops::is_up`], but false as soon as a call has failed for lack of the connection.
+    pub fn is_connected(&self) -> bool {
+        !self.is_ending() && self.is_up()
     }
 
     /// Whether the brick has never been up, or only so briefly that the layers above may not use it yet.

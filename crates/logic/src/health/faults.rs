@@ -96,6 +96,16 @@ faults! {
          the restore has ended, or until it is stopped and started again.\n\
          Run the restore again, which goes on where it has ended, or restore the snapshot that it took first. Delete a clone, and \
          make it again.";
+    MIRROR_FAILING = Warning "mirror-failing", "A mirror cannot send its snapshot.",
+        "The other site does not answer on port 24007, one of the two cannot take a snapshot, or both are primaries. The finding \
+         says which. The pool's leader tries again every few seconds, and goes on where it has stopped.";
+    MIRROR_LATE = Error "mirror-late", "The second site is far behind.",
+        "Its newest whole snapshot is older than three intervals and two minutes. The mirror is stopped or fails, or its link is too \
+         slow for the changes. 'mortar volume geo-replication status' at the primary says which.\n\
+         Meanwhile the primary keeps all that is overwritten or removed. When a disk is 95 % full, it deletes the mirror's \
+         snapshot. The next transfer then reads everything at both sites, but still sends only what differs.";
+    PROMOTION_UNFINISHED = Error "promotion-unfinished", "A secondary is on its way to becoming the primary.",
+        "It first goes back to its last whole snapshot. If the daemon that does so has died, run the command again.";
     DISK_READ_ONLY = Error "disk-read-only", "The file system of a brick is read-only.",
         "Linux does that to a file system that it found damaged or could not write. The brick takes itself out of service, and the other \
          copies serve on.\n\

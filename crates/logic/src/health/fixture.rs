@@ -102,6 +102,7 @@ impl Pool {
             snapshots: Default::default(),
             growth: None,
             has_checksums_by_default: false,
+            mirrors: Default::default(),
         };
         let state = PoolConfig {
             members: members.map(|member| (member.uuid, member)).collect(),

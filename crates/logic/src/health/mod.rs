@@ -15,6 +15,7 @@ pub mod growth;
 mod heal;
 mod jobs;
 mod members;
+pub mod mirrors;
 mod overview;
 mod pairs;
 pub mod replacement;
@@ -76,6 +77,7 @@ pub fn look(observed: &Observation<'_>) -> PoolStatus {
     findings.extend(jobs::find(observed));
     findings.extend(pairs::find(observed));
     findings.extend(snapshots::find(observed));
+    findings.extend(mirrors::find(observed));
     findings.extend(damage::find(observed));
     findings.extend(spares::find(observed));
     findings.extend(growth::find(observed));

@@ -79,6 +79,7 @@ fn of_volume(observed: &Observation<'_>, volume: &pool::Volume) -> VolumeSummary
         heal: heal(observed, volume),
         job: job(observed, volume),
         snapshots: super::snapshots::summary(observed, volume),
+        mirrors: volume.mirrors.all.iter().map(|it| super::mirrors::summary(observed, volume, it)).collect(),
         bricks,
     }
 }

@@ -96,6 +96,11 @@ fn carry_out(state: &mut PoolConfig, command: Command) -> Result<Applied, Refusa
             volume.version += 1;
             Ok(changed_volume(volume))
         }
+        Command::ChangeMirrors { volume, change } => {
+            let volume = volume_mut(state, &volume)?;
+            super::mirror::apply(volume, change)?;
+            Ok(changed_volume(volume))
+        }
         Command::ChangeSpares(change) => spares::apply(state, change).map(|()| changed()),
         Command::ChangeGrowth { volume, change } => {
             growth::apply(state, &volume, change).map(|volume| enter(state, volume))

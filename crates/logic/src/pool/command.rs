@@ -142,6 +142,11 @@ pub enum Command {
         volume: String,
         change: GrowthChange,
     },
+    /// Needs pool version 10.
+    ChangeMirrors {
+        volume: String,
+        change: super::mirror::MirrorChange,
+    },
 }
 
 impl Command {

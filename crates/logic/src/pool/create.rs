@@ -53,6 +53,7 @@ pub(super) fn volume(state: &PoolConfig, new: &NewVolume) -> Result<Volume, Refu
         snapshots: Default::default(),
         growth: None,
         has_checksums_by_default: false,
+        mirrors: Default::default(),
     })
 }
 

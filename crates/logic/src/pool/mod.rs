@@ -14,6 +14,7 @@
 //! | `access` | members' keys, the doors of volumes, clients and their rights |
 //! | `quota`, `snapshot`, `bitrot` | the limits of a volume; its snapshots; its checksums |
 //! | `spares`, `growth` | where lost bricks are made anew; the steps by which a volume grows |
+//! | `mirror` | a volume's part in its mirrors |
 //! | `options`, `served`, `groups` | the options that exist, what Mortar does with each, named sets of them |
 //! | `validate`, `hint` | checks of option values, and suggestions for misspelt names |
 //! | `version` | which pool version a command needs |
@@ -32,6 +33,7 @@ pub mod fence;
 pub mod groups;
 pub mod growth;
 pub mod hint;
+pub mod mirror;
 pub mod old_marks;
 pub mod options;
 pub mod quota;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::AccessRefusal;
 use super::growth::GrowthRefusal;
+use super::mirror::MirrorRefusal;
 use super::snapshot::SnapshotRefusal;
 use super::spares::SpareRefusal;
 
@@ -102,6 +103,8 @@ pub enum Refusal {
     Spare(#[from] SpareRefusal),
     #[error(transparent)]
     Growth(#[from] GrowthRefusal),
+    #[error(transparent)]
+    Mirror(#[from] MirrorRefusal),
     /// The log's first entry came twice.
     #[error("The pool is formed already")]
     AlreadyFormed,
@@ -132,7 +135,11 @@ impl Refusal {
             Self::Snapshot(SnapshotRefusal::Missing(_)) => RefusalKind::NotFound,
             Self::Spare(SpareRefusal::Missing(_)) | Self::Growth(GrowthRefusal::Missing(_)) => RefusalKind::NotFound,
             Self::Spare(SpareRefusal::ShortWait) => RefusalKind::Invalid,
-            Self::Spare(_) | Self::Growth(_) => RefusalKind::Conflict,
+            Self::Mirror(MirrorRefusal::Missing(_)) => RefusalKind::NotFound,
+            Self::Mirror(MirrorRefusal::Several(_) | MirrorRefusal::BadInterval | MirrorRefusal::BadBandwidth) => {
+                RefusalKind::Invalid
+            }
+            Self::Spare(_) | Self::Growth(_) | Self::Mirror(_) => RefusalKind::Conflict,
             Self::Access(_) | Self::Quota(_) | Self::Snapshot(_) | Self::Bitrot(_) => RefusalKind::Conflict,
             Self::NoSuchVolume(_) | Self::NotAMember(_) | Self::NoSuchBrick { .. } => RefusalKind::NotFound,
             Self::NoSuchOption { .. } | Self::NoSuchOptionToReset { .. } => RefusalKind::NotFound,

@@ -4,6 +4,7 @@ use mortar_api::snapshot::{ConfigureSnapshots, SNAPSHOTS_MAX, Schedule, Snapshot
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::mirror::{self, MirrorRefusal};
 use super::refusal::Refusal;
 use super::v1::{PoolConfig, Volume, VolumeLayout, VolumeState};
 use crate::snapshot::SnapshotTerms;
@@ -77,12 +78,22 @@ pub enum SnapshotChange {
         restoring: Restoring,
     },
     EndRestore,
+    /// A secondary's last whole snapshot, which has the same id, gets this name and origin and so stays.
+    Keep {
+        snapshot: Snapshot,
+    },
+    /// As `Delete`, by a mirror. It leaves a snapshot that somebody has kept meanwhile, or is copying.
+    Expire {
+        ids: Vec<Uuid>,
+    },
 }
 
 impl SnapshotChange {
     /// See [`super::Command::needs`].
     pub(super) const fn needs(&self) -> u32 {
         match self {
+            Self::Add { snapshot } if snapshot.origin.is_mirror() => mirror::VERSION,
+            Self::Keep { .. } | Self::Expire { .. } => mirror::VERSION,
             Self::Add { snapshot } if !snapshot.origin.is_admin() => FULL_VERSION,
             Self::BeginRestore { .. } | Self::EndRestore => FULL_VERSION,
             Self::Prepare | Self::Add { .. } | Self::Activate { .. } | Self::Delete { .. } => VERSION,
@@ -151,14 +162,28 @@ impl Snapshots {
         self.restoring.as_ref().is_some_and(|it| it.is_closed)
     }
 
-    pub fn terms(&self) -> SnapshotTerms {
-        let kept = self.kept.iter().map(|it| (it.number, it.is_active)).collect();
-        SnapshotTerms { last: self.last, kept, is_closed: self.is_closed() }
+    pub fn by_id(&self, id: Uuid) -> Option<&Snapshot> {
+        self.kept.iter().find(|snapshot| snapshot.id == id)
+    }
+
+    /// How many count for the limits. A mirror must not stop at them.
+    pub fn counted(&self) -> usize {
+        self.kept.iter().filter(|snapshot| !snapshot.origin.is_mirror()).count()
     }
 
     /// The snapshots of the schedule, and their times.
     pub fn scheduled(&self) -> (Vec<&Snapshot>, Vec<u64>) {
         self.kept.iter().filter(|it| it.origin == SnapshotOrigin::Schedule).map(|it| (it, it.created_ms)).unzip()
+    }
+}
+
+impl Volume {
+    pub fn snapshot_terms(&self) -> SnapshotTerms {
+        let is_served =
+            |snapshot: &Snapshot| snapshot.is_active || self.mirrors.all.iter().any(|it| it.shows(snapshot));
+        let kept = self.snapshots.kept.iter().map(|it| (it.number, is_served(it))).collect();
+        let is_closed = self.snapshots.is_closed() || self.mirrors.closing().is_some();
+        SnapshotTerms { last: self.snapshots.last, kept, is_closed }
     }
 }
 
@@ -183,7 +208,8 @@ impl PoolConfig {
     /// The snapshot that `auto-delete` takes next, if that is on: the oldest of an admin, but never the newest.
     pub fn snapshot_to_give_up<'a>(&self, volume: &'a Volume) -> Option<&'a Snapshot> {
         let (_, older) = volume.snapshots.kept.split_last().filter(|_| self.snapshot_rules.auto_delete)?;
-        older.iter().find(|it| it.origin.is_admin() && !self.is_being_restored(it))
+        let shown = volume.shown_snapshot();
+        older.iter().find(|it| it.origin.is_admin() && !self.is_being_restored(it) && shown != Some(it))
     }
 
     /// # Errors
@@ -195,14 +221,41 @@ impl PoolConfig {
 }
 
 pub(super) fn apply<'a>(state: &'a mut PoolConfig, name: &str, change: SnapshotChange) -> Result<&'a Volume, Refusal> {
-    let is_taken = matches!(&change, SnapshotChange::Add { snapshot } if state.snapshot(&snapshot.name).is_ok());
+    if let SnapshotChange::Add { snapshot } | SnapshotChange::Keep { snapshot } = &change
+        && state.snapshot(&snapshot.name).is_ok()
+    {
+        return Err(SnapshotRefusal::Exists(snapshot.name.clone()).into());
+    }
+    let copied: Vec<String> =
+        state.volumes.values().filter_map(|it| Some(it.snapshots.restoring.clone()?.snapshot)).collect();
     let limit = state.volumes.get(name).map_or(0, |volume| state.snapshot_limits(volume).hard);
     let volume = state.volumes.get_mut(name).ok_or_else(|| Refusal::NoSuchVolume(name.to_owned()))?;
     match change {
         SnapshotChange::Prepare => return Ok(volume),
-        SnapshotChange::Add { snapshot } if is_taken => return Err(SnapshotRefusal::Exists(snapshot.name).into()),
+        SnapshotChange::Keep { snapshot } => {
+            check_name(&snapshot, volume, limit)?;
+            let name = volume.name.clone();
+            let found = volume.snapshots.kept.iter_mut().find(|it| it.id == snapshot.id);
+            let found = found.ok_or_else(|| MirrorRefusal::NothingArrived(name.clone()))?;
+            if !found.origin.is_mirror() || copied.contains(&found.name) {
+                return Err(MirrorRefusal::KeptAlready { volume: name, name: found.name.clone() }.into());
+            }
+            *found = Snapshot { number: found.number, created_ms: found.created_ms, sets: found.sets, ..snapshot };
+        }
+        SnapshotChange::Expire { ids } => {
+            let shown = volume.shown_snapshot().map(|it| it.id);
+            let is_needed = |it: &Snapshot| !it.origin.is_mirror() || copied.contains(&it.name) || shown == Some(it.id);
+            volume.snapshots.kept.retain(|snapshot| !ids.contains(&snapshot.id) || is_needed(snapshot));
+        }
         SnapshotChange::Add { snapshot } => {
-            check_new(volume, &snapshot, limit)?;
+            // Between two transfers only the mirror knows that the files are whole.
+            if volume.mirrors.closing().is_some_and(|it| it.tree != mirror::LiveTree::Own)
+                && !snapshot.origin.is_mirror()
+            {
+                volume.check_is_primary()?;
+            }
+            check_name(&snapshot, volume, limit)?;
+            check_new(volume, &snapshot)?;
             volume.snapshots.last = snapshot.number;
             volume.snapshots.kept.push(snapshot);
         }
@@ -210,8 +263,14 @@ pub(super) fn apply<'a>(state: &'a mut PoolConfig, name: &str, change: SnapshotC
             let found = volume.snapshots.kept.iter_mut().find(|snapshot| snapshot.id == id);
             found.ok_or_else(|| SnapshotRefusal::Missing(id.to_string()))?.is_active = is_active;
         }
-        SnapshotChange::Delete { ids } => volume.snapshots.kept.retain(|snapshot| !ids.contains(&snapshot.id)),
+        SnapshotChange::Delete { ids } => {
+            if let Some(shown) = volume.shown_snapshot().filter(|shown| ids.contains(&shown.id)) {
+                return Err(MirrorRefusal::Shown(shown.name.clone()).into());
+            }
+            volume.snapshots.kept.retain(|snapshot| !ids.contains(&snapshot.id));
+        }
         SnapshotChange::BeginRestore { restoring } => {
+            volume.check_is_primary()?;
             if restoring.is_closed {
                 volume.state = VolumeState::Started;
             }
@@ -263,9 +322,9 @@ pub(super) fn configure(state: &mut PoolConfig, wanted: &ConfigureSnapshots) -> 
     Ok(())
 }
 
-fn check_new(
+fn check_name(
+    Snapshot { name, description, origin, .. }: &Snapshot,
     volume: &Volume,
-    Snapshot { name, number, description, sets, .. }: &Snapshot,
     limit: u32,
 ) -> Result<(), SnapshotRefusal> {
     let is_name = name.len() <= NAME_BYTES_MAX
@@ -273,17 +332,26 @@ fn check_new(
         && name.chars().all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it))
         // The words of `snapshot delete`.
         && !["all", "volume"].contains(&name.as_str());
-    let of_volume = volume.name.clone();
     Err(match () {
         () if !is_name => SnapshotRefusal::BadName(name.clone()),
         () if description.as_ref().is_some_and(|it| it.len() > DESCRIPTION_BYTES_MAX) => {
             SnapshotRefusal::LongDescription
         }
+        () if volume.snapshots.counted() >= limit as usize && !origin.is_mirror() => {
+            SnapshotRefusal::TooMany { volume: volume.name.clone(), limit }
+        }
+        () => return Ok(()),
+    })
+}
+
+fn check_new(volume: &Volume, Snapshot { id, name, number, sets, .. }: &Snapshot) -> Result<(), SnapshotRefusal> {
+    let of_volume = volume.name.clone();
+    Err(match () {
+        () if volume.snapshots.by_id(*id).is_some() => SnapshotRefusal::Exists(name.clone()),
         () if volume.state != VolumeState::Started => SnapshotRefusal::NotStarted(of_volume),
         () if matches!(volume.layout, VolumeLayout::Disperse { .. }) => SnapshotRefusal::Dispersed,
         () if volume.is_removing() => SnapshotRefusal::Shrinking(of_volume),
         () if volume.task_in_progress().is_some_and(|task| !task.dry_run) => SnapshotRefusal::Rebalancing(of_volume),
-        () if volume.snapshots.kept.len() >= limit as usize => SnapshotRefusal::TooMany { volume: of_volume, limit },
         () if *number <= volume.snapshots.last || *sets != volume.subvolumes() => SnapshotRefusal::Overtaken(of_volume),
         () => return Ok(()),
     })

@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use super::access::Access;
 use super::growth::Growth;
+use super::mirror::Mirrors;
 use super::quota::Limit;
 use super::snapshot::Snapshots;
 use super::spares::Spares;
@@ -197,6 +198,9 @@ pub struct Volume {
     /// From version 9 on: it has checksums while `features.bitrot` is not set.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_checksums_by_default: bool,
+    /// From version 10 on.
+    #[serde(default, skip_serializing_if = "Mirrors::are_unused")]
+    pub mirrors: Mirrors,
 }
 
 impl Volume {

@@ -17,7 +17,7 @@ use super::v1::PoolConfig;
 /// The version assumed for programs and pools that state none.
 pub const FIRST: u32 = 1;
 /// The newest version that this program knows.
-pub const NEWEST: u32 = 9;
+pub const NEWEST: u32 = 10;
 
 impl Command {
     /// The lowest pool version whose log may hold this command.
@@ -35,6 +35,7 @@ impl Command {
             | Self::ChangeSpares(_)
             | Self::BeginReplacement(_)
             | Self::ChangeGrowth { .. } => super::spares::VERSION,
+            Self::ChangeMirrors { .. } => super::mirror::VERSION,
             _ => FIRST,
         }
     }

@@ -76,7 +76,7 @@ impl InodeDiff {
 }
 
 /// The inodes that have changed, and all directories above them.
-#[derive(Clone, Default, Debug)]
+#[derive(Clone, Default, Debug, serde::Serialize, serde::Deserialize)]
 pub struct VolumeDiff {
     pub inodes: HashMap<Gfid, InodeDiff>,
 }

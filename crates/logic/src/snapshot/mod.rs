@@ -43,6 +43,9 @@ pub const SNAPD_SUFFIX: &str = "//snapd";
 /// Follows a brick's path in the name of a view. No brick's path has two slashes in a row.
 const VIEW_INFIX: &str = "//snapshot/";
 
+/// Follows the name of a view that a secondary's mounts read. It states the volume's own id, so that they can go on to the next.
+pub const SHOWN_SUFFIX: &str = "//shown";
+
 /// The name under which a brick serves a snapshot. A program that knows no snapshots refuses it.
 pub fn view_name(brick: &str, number: u64) -> String {
     format!("{brick}{VIEW_INFIX}{number}")
@@ -50,7 +53,10 @@ pub fn view_name(brick: &str, number: u64) -> String {
 
 /// The brick's path in a name that a client asks for, and the snapshot's number if it has one.
 pub fn split_view_name(name: &str) -> (&str, Option<u64>) {
-    let view = name.rsplit_once(VIEW_INFIX).and_then(|(brick, number)| Some((brick, Some(number.parse().ok()?))));
+    let view = name
+        .trim_end_matches(SHOWN_SUFFIX)
+        .rsplit_once(VIEW_INFIX)
+        .and_then(|(brick, number)| Some((brick, Some(number.parse().ok()?))));
     view.unwrap_or((name, None))
 }
 
@@ -67,7 +73,7 @@ pub struct SnapshotTerms {
     pub last: u64,
     /// For each snapshot, whether it is active.
     pub kept: BTreeMap<u64, bool>,
-    /// The volume runs only to be restored, and admits no mount. Written as a last word `closed`.
+    /// The volume is being restored or is a secondary, and admits mounts only to its snapshots. Written as a last word `closed`.
     pub is_closed: bool,
 }
 

@@ -35,14 +35,14 @@ impl Size {
     }
 }
 
-fn needs() -> Vec<Need> {
+pub(crate) fn needs() -> Vec<Need> {
     let mut wanted = needs::LAB.to_vec();
     wanted.push(Need::Program("python3", "python3"));
     wanted.push(Need::Program("/usr/lib/cyrus/bin/imapd", "cyrus-imapd"));
     wanted
 }
 
-fn acknowledged(ledger: &PathBuf) -> usize {
+pub(crate) fn acknowledged(ledger: &PathBuf) -> usize {
     fs::read_to_string(ledger).unwrap_or_default().lines().count()
 }
 

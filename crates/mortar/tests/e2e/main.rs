@@ -33,6 +33,7 @@ mod looking;
 mod lost_lock;
 mod mail;
 mod mappings;
+mod mirror;
 mod old_contents;
 mod old_volfile;
 mod outage;

@@ -53,7 +53,7 @@ fn a_node_of_version_1_goes_on_with_its_pool_and_its_bricks() {
     let versions = gfs1.ok("mortar pool versions").unwrap();
     assert!(versions.contains("The pool has version 1."), "{versions}");
     gfs1.ok("mortar pool upgrade --yes").unwrap();
-    assert!(gfs1.ok("mortar pool versions").unwrap().contains("The pool has version 9."));
+    assert!(gfs1.ok("mortar pool versions").unwrap().contains("The pool has version 10."));
 
     // Its bricks take a snapshot as they are.
     gfs1.ok("gluster snapshot create old imap0 no-timestamp").unwrap();

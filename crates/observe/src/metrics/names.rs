@@ -95,6 +95,7 @@ metrics! {
     SNAPSHOTS = Gauge "mortar_snapshots" ["volume"] "How many snapshots the volume has.";
     SNAPSHOT_AGE = Gauge "mortar_snapshot_age_seconds" ["volume"] "How old the volume's newest snapshot is.";
     SNAPSHOT_BYTES = Gauge "mortar_snapshot_bytes" ["volume"] "What all snapshots take of the volume's space.";
+    MIRROR_LAG = Gauge "mortar_mirror_lag_seconds" ["volume", "other"] "How old the newest snapshot is that both sites of a mirror have.";
 
     HEAL_PENDING = Gauge "mortar_heal_pending" ["volume"] "What this node's heal daemon has left to heal.";
     HEAL_SPLIT_BRAIN = Gauge "mortar_heal_split_brain" ["volume"] "What of that is in split-brain and waits for a person.";

@@ -22,6 +22,7 @@
 //! | `status`, `profile`, `observe` | what runs where; what bricks have counted; the pool's status and history |
 //! | `bitrot` | checksums and the scrub |
 //! | `quota`, `snapshot`, `snapshot_copy` | limits on folders, and their sizes; snapshots; their restores and clones |
+//! | `mirror` | the commands for a second site |
 //! | `version` | the nodes' programs, the pool's version, saving the configuration |
 //! | `hooks` | the admin's scripts on all members around a change |
 
@@ -43,6 +44,7 @@ mod internal;
 mod join;
 mod listener;
 mod messages;
+mod mirror;
 mod observe;
 mod options;
 mod peer;
@@ -105,5 +107,6 @@ fn api_routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
         trail::routes(doors::routes(clients::routes(rotation::routes(bricks::routes(rebalance::routes(router))))));
     let router = heal::routes(options::routes(volume::routes(status::routes(peer::routes(quota::routes(router))))));
     let router = growth::routes(spares::routes(bitrot::routes(snapshot::routes(snapshot_copy::routes(router)))));
+    let router = mirror::routes(router);
     profile::routes(observe::routes(brick_maintenance::routes(replace_node::routes(version::routes(router)))))
 }

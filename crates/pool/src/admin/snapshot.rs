@@ -59,7 +59,7 @@ async fn heed_soft_limit(node: &Node, new: &ListedSnapshot) -> Option<String> {
     let view = node.view();
     let (state, volume) = (&view.state, view.state.volumes.get(&new.volume)?);
     Some(match state.snapshot_to_give_up(volume) {
-        _ if volume.snapshots.kept.len() <= state.snapshot_limits(volume).soft as usize => return None,
+        _ if volume.snapshots.counted() <= state.snapshot_limits(volume).soft as usize => return None,
         None => format!(
             "Soft-limit of volume ({}) is reached. Snapshot creation is not possible once hard-limit is reached.",
             volume.name

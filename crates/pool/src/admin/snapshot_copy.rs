@@ -13,7 +13,6 @@ use mortar_api::volume::{BrickRef, Create};
 use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::snapshot::{Restoring, Snapshot, SnapshotChange};
 use mortar_logic::pool::{Brick, Command, NewBrick, Volume, VolumeState, bitrot, fence};
-use mortar_logic::snapshot::RESTORER;
 use mortar_logic::snapshot::diff::VolumeDiff;
 use mortar_snapshot::restore::{Restore, RestoreError, check_path};
 use mortar_volume::graph::Graph;
@@ -27,10 +26,9 @@ use super::volume::{api_layout, settle};
 use super::volume_locks::{Scope, hold};
 use super::{doors, under_lock};
 use crate::members::ask::ask;
-use crate::members::node::Node;
+use crate::members::node::{Node, refusal_error};
 use crate::mortard::Mortard;
 use crate::snapshots::{self, changes, listed, stamped};
-use crate::volgen::{self, Trust};
 use crate::{connect, observe};
 
 const UNDO_PREFIX: &str = "undo-";
@@ -66,6 +64,7 @@ async fn restore(mortard: Arc<Mortard>, request: RestoreSnapshot) -> Result<Copi
     let (node, view) = (&mortard.node, mortard.node.view());
     let (volume, snapshot) = find(&view.state, &request.name)?;
     let (name, path) = (&volume.name, request.path.as_deref().map(clean).transpose()?);
+    volume.check_is_primary().map_err(|refusal| refusal_error(&refusal.into()))?;
     let is_closed = volume.state != VolumeState::Started || volume.snapshots.is_closed();
     if path.is_none() && !is_closed {
         let message =
@@ -124,8 +123,8 @@ async fn prepare(
 ) -> Result<(Graph, String, VolumeDiff), Error> {
     let view = node.view();
     let volume = Node::find_volume(&view.state, name)?;
-    let source = open(node, volume, snapshot).await?;
-    let checked = match check_path(&source, &restorer(node, volume).await?, path).await {
+    let source = connect::to_snapshot(node, volume, snapshot).await?;
+    let checked = match check_path(&source, &connect::as_restorer(node, volume).await?, path).await {
         // The restore that it undoes has brought the path back.
         Err(RestoreError::Missing(_)) if snapshot.name.starts_with(UNDO_PREFIX) => Ok(()),
         checked => checked,
@@ -160,21 +159,6 @@ async fn prepare(
     }
 }
 
-async fn open(node: &Node, volume: &Volume, snapshot: &Snapshot) -> Result<Graph, Error> {
-    let graph = connect::serving(node, volume, &volgen::snapshot(volume, snapshot, Trust::Trusted), "mortard").await?;
-    // Without a set, distribute would list a directory without that set's files.
-    let copies = graph.bricks().len() / snapshot.sets;
-    if graph.bricks().chunks(copies).any(|set| !set.iter().any(|brick| connect::is_up(brick))) {
-        let message = format!("No brick of a replica set serves {}. See 'snapshot status'.", snapshot.name);
-        return Err(Error::new(ErrorKind::Unreachable, message));
-    }
-    Ok(graph)
-}
-
-async fn restorer(node: &Node, volume: &Volume) -> Result<Graph, Error> {
-    connect::serving(node, volume, &volgen::client(volume, Trust::Trusted), RESTORER).await
-}
-
 /// Writes the change, and waits for the bricks that it starts or stops.
 async fn change(node: &Node, volume: &Volume, change: SnapshotChange) -> Result<(), Error> {
     node.write(Command::ChangeSnapshots { volume: volume.name.clone(), change }).await?;
@@ -190,7 +174,7 @@ async fn copy(
     path: String,
     progress: &Arc<Mutex<CopyProgress>>,
 ) -> Result<(), Error> {
-    let graph = restorer(node, volume).await?;
+    let graph = connect::as_restorer(node, volume).await?;
     let restore =
         Restore { snapshot, volume: graph, from: path.clone(), to: path, diff, progress: Arc::clone(progress) };
     restore.run().await.map_err(|error| Error::new(ErrorKind::Conflict, error.to_string()))?;
@@ -224,7 +208,7 @@ async fn clone(mortard: Arc<Mortard>, request: CloneSnapshot) -> Result<CopiedSn
             format!("The clone has {copies} bricks in each replica set, and {named} are named. Name whole sets.");
         return Err(Error::new(ErrorKind::Invalid, message));
     }
-    let source = open(node, origin, snapshot).await?;
+    let source = connect::to_snapshot(node, origin, snapshot).await?;
     let restoring = Restoring { snapshot: request.name, path: None, is_closed: true };
     let begin = SnapshotChange::BeginRestore { restoring };
     node.version_to_raise(&Command::ChangeSnapshots { volume: name.clone(), change: begin.clone() }).await?;

@@ -1,4 +1,4 @@
-//! The daemon's port 24007 as mounts, bricks and old tools know it: handshake and portmap.
+//! The daemon's port 24007 as mounts, bricks and old tools know it: handshake and portmap. Other sites of mirrors call here too.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,10 +41,11 @@ use crate::clients::{claim_snapshots, claims};
 use crate::members::node::Node;
 use crate::members::raft::View;
 use crate::members::resolve;
+use crate::mirror::{Reception, Visit};
 use crate::quota::rounds::Rounds;
 use crate::volgen::{self, Trust};
 
-/// What DUMP lists, in glusterd's order and by its names.
+/// What DUMP lists, in glusterd's order and by its names, and then Mortar's own.
 const PROGRAMS: &[Program] = &[
     Program { name: "Gluster Portmap", number: programs::PORTMAP.number, version: programs::PORTMAP.version },
     Program {
@@ -52,6 +53,7 @@ const PROGRAMS: &[Program] = &[
         number: programs::GLUSTERD_HANDSHAKE.number,
         version: programs::GLUSTERD_HANDSHAKE.version,
     },
+    programs::MIRROR,
 ];
 
 /// In GETSPEC's xdata: the client takes `quorum-type witness`.
@@ -82,6 +84,7 @@ pub(crate) struct VolfileServer {
     unaware: Arc<GlusterClients>,
     arbiter: ThinArbiter,
     rounds: Arc<Rounds>,
+    reception: Arc<Reception>,
     /// See [`keys::CUT_OFF`].
     is_cut_off: AtomicBool,
 }
@@ -97,7 +100,8 @@ impl VolfileServer {
     ) -> Arc<Self> {
         let (view, connections) = (node.watch_view(), Mutex::default());
         let is_cut_off = AtomicBool::new(node.may_be_outvoted());
-        Arc::new(Self { node, portmap, waiting, view, connections, unaware, arbiter, rounds, is_cut_off })
+        let reception = Reception::new(Arc::clone(&node));
+        Arc::new(Self { node, portmap, waiting, view, connections, unaware, arbiter, rounds, reception, is_cut_off })
     }
 
     /// Tells every connection to fetch its volfile again, whenever a volume or the keys in volfiles change, until dropped.
@@ -217,7 +221,11 @@ impl VolfileServer {
             return Ok(Box::pin(witness::answer(node, words, trust, &client.peer)).await?);
         }
         let knows_witness = asked.get_i64(KNOWS_WITNESS) == Some(1);
+        let shown = getspec::mounted(state, key).and_then(|volume| volgen::shown(volume, trust));
+        // A brick serves `.snaps` to GlusterFS's clients beside the volume itself only.
+        let may_have_snaps = knows_witness || shown.is_none();
         let mut text = match getspec::mounted(state, key) {
+            _ if shown.is_some() => shown.unwrap_or_default(),
             Some(volume) if !knows_witness && fence::is_used(volume) => {
                 let can_ask = thin_arbiter::suits(volume, asked) && !only_reads();
                 Box::pin(self.for_glusterfs(state, volume, client, can_ask)).await
@@ -225,7 +233,7 @@ impl VolfileServer {
             Some(volume) if !knows_witness => volgen::client_without_witness(volume, trust),
             _ => getspec::volfile(state, key, trust, &node.paths.data)?,
         };
-        if let Some(volume) = getspec::mounted(state, key) {
+        if let Some(volume) = getspec::mounted(state, key).filter(|_| may_have_snaps) {
             // A client whose daemon dies gets the next volfile from another, and with it another snapd.
             let own = volume.bricks.iter().find(|brick| brick.node == node.uuid() && !brick.reset);
             let snapd = own.or_else(|| volume.bricks.first()).filter(|_| !knows_witness);
@@ -314,6 +322,7 @@ impl Service for Front {
             trust: OnceLock::new(),
             has_asked: AtomicBool::new(false),
             arbiters: Arc::default(),
+            visit: Visit::new(Arc::clone(&self.0.reception), Arc::downgrade(&connection)),
         })
     }
 
@@ -346,6 +355,7 @@ struct Client {
     trust: OnceLock<Trust>,
     has_asked: AtomicBool,
     arbiters: Arc<Answered>,
+    visit: Visit,
 }
 
 impl Client {
@@ -448,6 +458,8 @@ impl Session for Client {
         let Procedure { program, number, .. } = call.procedure;
         let response = if program == programs::PORTMAP.number {
             self.portmap(number, call.body).await
+        } else if program == programs::MIRROR.number {
+            Box::pin(self.visit.handle(number, call.body)).await
         } else {
             self.handshake(number, call.body).await
         };

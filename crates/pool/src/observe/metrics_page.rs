@@ -69,6 +69,11 @@ fn pool(page: &mut Page, node: &Node, status: &PoolStatus) {
             page.add(names::SNAPSHOT_AGE, &[name], status.taken_ms.saturating_sub(newest_ms) as f64 / 1000.0);
         }
     }
+    for (volume, mirror) in status.volumes.iter().flat_map(|it| it.mirrors.iter().map(move |mirror| (it, mirror))) {
+        if let Some(lag_ms) = mirror.lag_ms {
+            page.add(names::MIRROR_LAG, &[&volume.name, &mirror.other.to_string()], lag_ms as f64 / 1000.0);
+        }
+    }
     let view = node.view();
     page.add(names::POOL_QUORUM, &[], flag(node.freshness().quorum));
     page.add(names::POOL_LEADER, &[], flag(node.metrics().current_leader == Some(node.uuid())));

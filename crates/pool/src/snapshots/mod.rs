@@ -28,7 +28,7 @@ use mortar_rpc::control::Client;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use keeper::keep;
-pub(crate) use records::{create, delete, listed, stamped, until_followed};
+pub(crate) use records::{create, delete, listed, stamped, take, until_followed};
 pub(crate) use work::SnapshotWork;
 
 use crate::members::ask::ask;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mortar_api::snapshot::{CreateSnapshot, Holdings, ListedSnapshot, SnapshotList, SnapshotOrigin};
 use mortar_api::{Error, ErrorKind};
+use mortar_logic::pool::mirror::{LiveTree, MirrorRefusal};
 use mortar_logic::pool::snapshot::{Snapshot, SnapshotChange, SnapshotRefusal};
 use mortar_logic::pool::{Command, PoolConfig, Refusal, Volume, check};
 use mortar_sys::clock::now_ms;
@@ -28,11 +29,11 @@ pub(crate) fn stamped(name: &str) -> String {
     format!("{name}_GMT-{year}.{month:02}.{day:02}-{hour:02}.{minute:02}.{second:02}")
 }
 
-/// The caller has the volume's lock.
+/// A secondary keeps its last whole snapshot under the new name instead. The caller has the volume's lock.
 pub(crate) async fn create(node: &Node, request: CreateSnapshot) -> Result<SnapshotList, Error> {
     let view = node.view();
     let volume = Node::find_volume(&view.state, &request.volume)?;
-    let mut snapshot = Snapshot {
+    let snapshot = Snapshot {
         name: if request.no_timestamp { request.name.clone() } else { stamped(&request.name) },
         id: Uuid::new_v4(),
         number: volume.snapshots.last + 1,
@@ -42,15 +43,21 @@ pub(crate) async fn create(node: &Node, request: CreateSnapshot) -> Result<Snaps
         is_active: match request.origin {
             SnapshotOrigin::Admin => view.state.snapshot_rules.activate_on_create,
             SnapshotOrigin::Schedule | SnapshotOrigin::Claim(_) => true,
-            SnapshotOrigin::Session(_) => false,
+            SnapshotOrigin::Session(_) | SnapshotOrigin::Mirror(_) => false,
         },
         origin: request.origin.clone(),
     };
-    let adding = |snapshot: &Snapshot| command(volume, SnapshotChange::Add { snapshot: snapshot.clone() });
-    match (check(&view.state, &adding(&snapshot)), view.state.snapshot_to_give_up(volume)) {
+    let is_received = volume.mirrors.closing().is_some_and(|mirror| mirror.tree != LiveTree::Own);
+    let change = match volume.shown_snapshot() {
+        _ if !is_received => SnapshotChange::Add { snapshot: snapshot.clone() },
+        Some(shown) => SnapshotChange::Keep { snapshot: Snapshot { id: shown.id, ..snapshot.clone() } },
+        None => return Err(refusal_error(&MirrorRefusal::NothingArrived(request.volume).into())),
+    };
+    let change = command(volume, change);
+    match (check(&view.state, &change), view.state.snapshot_to_give_up(volume)) {
         // Only if one makes room: a limit that was lowered must not take all those beyond it at once.
         (Err(Refusal::Snapshot(SnapshotRefusal::TooMany { limit, .. })), Some(oldest))
-            if volume.snapshots.kept.len() == limit as usize =>
+            if volume.snapshots.counted() == limit as usize =>
         {
             delete(node, volume, &[oldest]).await?;
             let mut answer = Box::pin(create(node, request)).await?;
@@ -59,6 +66,20 @@ pub(crate) async fn create(node: &Node, request: CreateSnapshot) -> Result<Snaps
         }
         (checked, _) => checked.map_err(|refusal| refusal_error(&refusal))?,
     };
+    if !is_received {
+        return take(node, volume, snapshot).await;
+    }
+    node.write(change).await?;
+    let view = node.view();
+    let (volume, kept) = view.state.snapshot(&snapshot.name).map_err(|refusal| refusal_error(&refusal.into()))?;
+    Ok(SnapshotList { snapshots: vec![listed(&view.state, volume, kept)], warnings: Vec::new() })
+}
+
+/// Cuts the volume, and records that as `snapshot` with the cut's number. The caller has the volume's lock.
+pub(crate) async fn take(node: &Node, volume: &Volume, mut snapshot: Snapshot) -> Result<SnapshotList, Error> {
+    let view = node.view();
+    let adding = |snapshot: &Snapshot| command(volume, SnapshotChange::Add { snapshot: snapshot.clone() });
+    check(&view.state, &adding(&snapshot)).map_err(|refusal| refusal_error(&refusal))?;
     node.version_to_raise(&adding(&snapshot)).await?;
     node.write(command(volume, SnapshotChange::Prepare)).await?;
     let taken = cut::take(node, volume).await?;
@@ -70,7 +91,7 @@ pub(crate) async fn create(node: &Node, request: CreateSnapshot) -> Result<Snaps
         }
         return Err(error);
     }
-    if snapshot.is_active {
+    if snapshot.is_active || snapshot.origin.is_mirror() {
         until_followed(node, volume, |it| it.active.contains(&taken.number) == it.held.contains(&taken.number)).await;
     }
     let warning = |(at, why): (usize, String)| {

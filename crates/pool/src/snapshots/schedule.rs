@@ -33,7 +33,13 @@ pub(super) async fn keep(node: &Arc<Node>, work: &SnapshotWork, name: &str) {
 }
 
 fn is_due_now(volume: &Volume) -> bool {
-    is_due(volume.snapshots.schedule, &volume.snapshots.scheduled().1, now_ms())
+    // A secondary keeps snapshots that have the primary's time.
+    let at_ms = if volume.mirrors.closing().is_some() {
+        volume.shown_snapshot().map(|it| it.created_ms)
+    } else {
+        Some(now_ms())
+    };
+    at_ms.is_some_and(|at_ms| is_due(volume.snapshots.schedule, &volume.snapshots.scheduled().1, at_ms))
 }
 
 async fn step(node: &Arc<Node>, volume: &Volume) -> Result<(), Error> {

@@ -200,6 +200,7 @@ mod tests {
             snapshots: Default::default(),
             growth: None,
             has_checksums_by_default: false,
+            mirrors: Default::default(),
         };
         (0..count).map(volume).map(|volume| (volume.name.clone(), volume)).collect()
     }

@@ -36,9 +36,9 @@ pub fn brick(volume: &Volume, index: usize, around: Surroundings<'_>) -> Option<
     }
     posix.set("fips-mode-rchecksum", "on");
     posix.set("shared-brick-count", around.shared_brick_count.to_string());
-    if !volume.snapshots.is_unused() {
+    if !volume.snapshots.is_unused() || volume.mirrors.closing().is_some() {
         // Only Mortar's bricks know this option.
-        posix.set(SnapshotTerms::OPTION, volume.snapshots.terms().to_string());
+        posix.set(SnapshotTerms::OPTION, volume.snapshot_terms().to_string());
     }
     if brick.arbiter {
         graph.layer(volume, "features/arbiter");

@@ -2,7 +2,7 @@
 
 use mortar_logic::pool::snapshot::Snapshot;
 use mortar_logic::pool::{Brick, Member, Volume, VolumeLayout, fence, options};
-use mortar_logic::snapshot::view_name;
+use mortar_logic::snapshot::{SHOWN_SUFFIX, view_name};
 use mortar_types::keys;
 
 use super::graph::{Graph, Translator, Values, is_true};
@@ -65,8 +65,17 @@ pub(crate) fn client_with_thin_arbiters(volume: &Volume, trust: Trust, members: 
 /// The volfile of a mount of a snapshot: the volume's graph over the views of its bricks. Any one holder of a set will
 /// do, and a brick that is none refuses the connection.
 pub fn snapshot(volume: &Volume, snapshot: &Snapshot, trust: Trust) -> String {
+    over_views(volume, snapshot, "", trust)
+}
+
+/// The volfile of a mount of a secondary, which reads its last whole snapshot. `None` for any other volume.
+pub(crate) fn shown(volume: &Volume, trust: Trust) -> Option<String> {
+    Some(over_views(volume, volume.shown_snapshot()?, SHOWN_SUFFIX, trust))
+}
+
+fn over_views(volume: &Volume, snapshot: &Snapshot, suffix: &str, trust: Trust) -> String {
     let of_sets = volume.bricks.iter().take(snapshot.sets * volume.layout.set_len()).filter(|brick| !brick.arbiter);
-    let view = |brick: &Brick| Brick { path: view_name(&brick.path, snapshot.number), ..brick.clone() };
+    let view = |brick: &Brick| Brick { path: view_name(&brick.path, snapshot.number) + suffix, ..brick.clone() };
     let bricks: Vec<Brick> = of_sets.map(view).collect();
     let layout = match volume.layout {
         VolumeLayout::Replicate { .. } => {

@@ -15,7 +15,7 @@ pub(crate) mod snaps;
 
 pub use brick::{Surroundings, brick};
 pub use check::runs_here;
-pub(crate) use client::{THIN_ARBITER_PREFIX, client_with_thin_arbiters, one_brick};
+pub(crate) use client::{THIN_ARBITER_PREFIX, client_with_thin_arbiters, one_brick, shown};
 pub use client::{Trust, client, client_without_witness, rebalance, self_heal_daemon, snapshot};
 
 /// The id of a brick's volfile, which also names its files: `VOL.HOST.PATH-WITH-DASHES`.

@@ -119,7 +119,7 @@ let sizes = {};
 const isSeen = (volume) => volume.bricks.some((brick) => brick.online);
 
 function facts(volume) {
-  const { room, rates, job, snapshots } = volume;
+  const { room, rates, job, snapshots, mirrors = [] } = volume;
   const fact = (name, ...value) => make("div", {}, make("dt", {}, name), make("dd", {}, ...value));
   const used = room && room.bytes_total - room.bytes_free;
   const share = room && used / Math.max(room.bytes_total, 1);
@@ -130,7 +130,14 @@ function facts(volume) {
     fact("Operations", isSeen(volume) ? `${plain.format(rates.operations_per_s)}/s${rates.p99_us ? `, 99 % within ${time(rates.p99_us)}` : ""}` : "unknown"),
     fact("Heal", healing(volume)),
     snapshots && fact("Snapshots", kept(snapshots)),
+    ...mirrors.map((mirror) => fact("Mirror", mirrored(mirror))),
     job && fact(job.kind === "remove-brick" ? "Removing bricks" : "Rebalance", moving(job)));
+}
+
+function mirrored({ role, other, state, lag_ms }) {
+  const lag = lag_ms === null ? "no whole copy yet" : `${span(lag_ms / 1000)} behind`;
+  const way = role === "primary" || role === "yielding" ? "to" : "from";
+  return `${way} ${other.host}::${other.volume}, ${state.replace("_", " ")}, ${lag}`;
 }
 
 function kept({ count, newest_ms, bytes: taken, schedule }) {

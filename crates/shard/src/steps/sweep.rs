@@ -104,6 +104,11 @@ async fn run(layer: Weak<Layer>, wanted: Arc<Notify>) {
     }
 }
 
+/// Sweeps once. Returns whether nothing is left.
+pub(crate) async fn completely(layer: &Layer) -> bool {
+    sweep(layer).await == Left::Nothing
+}
+
 async fn sweep(layer: &Layer) -> Left {
     let root = &Context::default();
     let mut left = Left::Nothing;

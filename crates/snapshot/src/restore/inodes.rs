@@ -4,27 +4,45 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use mortar_api::snapshot::CopyProgress;
-use mortar_logic::snapshot::past::is_application_xattr;
 use mortar_types::fop::setattr_valid::{ATIME, GID, MODE, MTIME, UID};
 use mortar_types::fop::{
-    Create, Flush, Ftruncate, Getxattr, Mkdir, Mknod, Open, Read, Readlink, Release, Removexattr, Seek, SeekWhat,
-    Setattr, Setxattr, Stat, Symlink, Write,
+    Create, Discard, Flush, Ftruncate, Mkdir, Mknod, Open, Release, Removexattr, Setattr, Setxattr, Stat, Symlink,
+    Write,
 };
 use mortar_types::iatt::S_IFMT;
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_RDWR};
 use mortar_types::{Along, Dict, Errno, Fd, FileType, Gfid, Iatt, Value, key, keys};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
+use super::all;
+use super::patches::{self, FileChunks, Patch};
+use super::source::SourceTree;
 use super::tree::{Name, Tree};
 
-const CHUNK_BYTES: u64 = 1 << 20;
-const LINK_BYTES_MAX: u32 = 4096;
+/// The most bytes that all files together have asked for and not written yet.
+pub(super) const BYTES_AT_ONCE: usize = 32 << 20;
+/// The most chunks of one file that are asked for together.
+const CHUNKS_AT_ONCE: usize = 32;
 
 #[derive(Clone, Copy)]
 pub(super) struct Copier<'a> {
-    pub(super) old: Tree<'a>,
+    pub(super) old: SourceTree<'a>,
     pub(super) new: Tree<'a>,
     pub(super) progress: &'a Mutex<CopyProgress>,
+    /// Has [`BYTES_AT_ONCE`] permits.
+    pub(super) room: &'a Semaphore,
+    /// A copy gets the gfid of its original, which the volume must not have.
+    pub(super) keeps_gfids: bool,
+}
+
+/// What the copy of one chunk has found.
+#[derive(Clone, Copy, Default)]
+struct CopiedChunk {
+    /// The end of the last write.
+    written_end: u64,
+    /// Both files have only zeros from the chunk's start up to here.
+    hole_end: Option<u64>,
 }
 
 /// An open file of the volume.
@@ -40,7 +58,8 @@ impl Copier<'_> {
     /// Makes a copy of an inode. Only root may use it until it is whole. A directory is left so, and empty.
     pub(super) async fn make(self, old: &Iatt, (parent, name): &Name) -> Result<Gfid, Errno> {
         let (parent, name, umask) = (*parent, name.clone(), 0);
-        let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(Gfid::random())));
+        let wanted = if self.keeps_gfids { old.gfid } else { Gfid::random() };
+        let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(wanted)));
         let gfid = match old.file_type().ok_or(Errno::EIO)? {
             FileType::Directory => {
                 return Ok(self.new.ask(Mkdir { parent, mode: 0o700, umask, name, xdata }).await?.stat.gfid);
@@ -53,7 +72,7 @@ impl Copier<'_> {
                 made.stat.gfid
             }
             FileType::Symlink => {
-                let target = self.old.ask(Readlink { gfid: old.gfid, size: LINK_BYTES_MAX, xdata: None }).await?.target;
+                let target = self.old.link_target(old.gfid).await?;
                 self.new.ask(Symlink { parent, name, umask, target, xdata }).await?.stat.gfid
             }
             _ => {
@@ -83,9 +102,7 @@ impl Copier<'_> {
         let Written { gfid, fd, is_new } = file;
         let filling = async {
             let mut size = if is_new { 0 } else { self.stat(gfid).await?.size };
-            for range in ranges {
-                size = size.max(self.copy(old.gfid, file, range.start..range.end.min(old.size)).await?);
-            }
+            size = size.max(self.copy(old.gfid, file, FileChunks::of(ranges, old.size)).await?);
             if size != old.size {
                 self.new.ask(Ftruncate { gfid, fd, offset: old.size, xdata: None }).await?;
             }
@@ -95,33 +112,61 @@ impl Copier<'_> {
         filled.and(self.new.ask(Release { gfid, fd, xdata: None }).await).map(drop)
     }
 
-    /// Writes what differs in a range, and so leaves holes. Returns the end of the last write.
-    async fn copy(self, from: Gfid, to: Written, Range { start: mut at, end }: Range<u64>) -> Result<u64, Errno> {
-        let mut written_end = 0;
-        while at < end {
-            let wanted = read(self.old, from, Fd::ANONYMOUS, at..end.min(at + CHUNK_BYTES)).await?;
-            if wanted.is_empty() {
-                return Err(Errno::EIO);
-            }
-            let next = at + wanted.len() as u64;
-            let there = if to.is_new { Bytes::new() } else { read(self.new, to.gfid, to.fd, at..next).await? };
-            let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
-            if !wanted.strip_prefix(&there[..]).is_some_and(is_zero) {
-                let length = wanted.len();
-                // A short write is a full disk.
-                if self.new.ask(Write::new(to.gfid, to.fd, at, wanted)).await?.written as usize != length {
-                    return Err(Errno::ENOSPC);
-                }
-                self.progress.lock().bytes += length as u64;
-                (at, written_end) = (next, next);
-            } else if is_zero(&there) && next < end {
-                let own = if to.is_new { u64::MAX } else { hole_end(self.new, to.gfid, to.fd, next).await };
-                at = own.min(hole_end(self.old, from, Fd::ANONYMOUS, next).await);
-            } else {
-                at = next;
-            }
+    /// Writes what differs, and so leaves holes. Returns the end of the last write.
+    async fn copy(self, from: Gfid, to: Written, mut chunks: FileChunks) -> Result<u64, Errno> {
+        let (mut written_end, mut at_once, mut left) = (0, 2, chunks.bytes_left());
+        self.progress.lock().bytes_left += left;
+        while left > 0 {
+            let copy = |chunk: Range<u64>| async move { Ok((chunk.start, self.copy_chunk(from, to, chunk).await?)) };
+            let copied: Result<Vec<_>, Errno> = all(chunks.by_ref().take(at_once).map(copy).collect()).await;
+            let copied = copied?;
+            written_end = copied.iter().map(|(_, it)| it.written_end).fold(written_end, u64::max);
+            let hole_end = copied.iter().max_by_key(|(start, _)| *start).and_then(|(_, last)| last.hole_end);
+            let unskipped = chunks.bytes_left();
+            chunks.skip_to(hole_end.unwrap_or(0));
+            left = chunks.bytes_left();
+            self.progress.lock().bytes_left -= unskipped - left;
+            // Chunks in a hole are read for nothing.
+            at_once = if left < unskipped { 2 } else { (2 * at_once).min(CHUNKS_AT_ONCE) };
         }
         Ok(written_end)
+    }
+
+    async fn copy_chunk(self, from: Gfid, to: Written, chunk: Range<u64>) -> Result<CopiedChunk, Errno> {
+        let (Range { start, end }, mut copied) = (chunk.clone(), CopiedChunk::default());
+        let _room = self.room.acquire_many((end - start) as u32).await;
+        let known: patches::PageHashes =
+            if to.is_new { Vec::new() } else { patches::hashes(&self.new.read(to.gfid, to.fd, start..end).await?) };
+        let is_empty = known.is_empty();
+        let (patches, hole_end) = self.old.contents(from, chunk, known).await?;
+        for patch in patches {
+            let (offset, bytes) = match patch {
+                Patch::Data { offset, bytes } => (offset, bytes),
+                Patch::Hole { offset, length: size } => {
+                    match self.new.ask(Discard { gfid: to.gfid, fd: to.fd, offset, size, xdata: None }).await {
+                        Err(Errno::EOPNOTSUPP) => (offset, vec![0; size as usize]),
+                        Err(errno) => return Err(errno),
+                        Ok(_) => continue,
+                    }
+                }
+            };
+            let length = bytes.len() as u64;
+            // A short write is a full disk.
+            if u64::from(self.new.ask(Write::new(to.gfid, to.fd, offset, Bytes::from(bytes))).await?.written) != length
+            {
+                return Err(Errno::ENOSPC);
+            }
+            self.progress.lock().bytes += length;
+            copied.written_end = copied.written_end.max(offset + length);
+        }
+        if let Some(hole_end) = hole_end.filter(|_| is_empty) {
+            let own = if to.is_new { u64::MAX } else { self.new.hole_end(to.gfid, to.fd, end).await };
+            copied.hole_end = Some(own.min(hole_end));
+        }
+        let mut progress = self.progress.lock();
+        progress.bytes_compared += end - start;
+        progress.bytes_left -= end - start;
+        Ok(copied)
     }
 
     /// In this order, because a new owner removes capabilities and set-ID bits, and an ACL changes the mode.
@@ -130,7 +175,7 @@ impl Copier<'_> {
         if (now.uid, now.gid) != (old.uid, old.gid) {
             now = self.new.ask(set(UID | GID)).await?.post;
         }
-        let (mut wanted, there) = futures::try_join!(xattrs(self.old, old.gfid), xattrs(self.new, gfid))?;
+        let (mut wanted, there) = futures::try_join!(self.old.xattrs(old.gfid), self.new.xattrs(gfid))?;
         let surplus: Vec<Bytes> = there
             .keys()
             .filter(|name| !wanted.contains(name))
@@ -150,26 +195,4 @@ impl Copier<'_> {
         }
         Ok(())
     }
-}
-
-async fn read(tree: Tree<'_>, gfid: Gfid, fd: Fd, range: Range<u64>) -> Result<Bytes, Errno> {
-    let size = (range.end - range.start) as u32;
-    Ok(tree.ask(Read { gfid, fd, offset: range.start, size, flags: 0, xdata: None }).await?.data)
-}
-
-/// Where the hole at `offset` ends: there, if there is none or the bricks cannot tell.
-async fn hole_end(tree: Tree<'_>, gfid: Gfid, fd: Fd, offset: u64) -> u64 {
-    match tree.ask(Seek { gfid, fd, offset, what: SeekWhat::Data, xdata: None }).await {
-        Ok(found) => found.offset.max(offset),
-        Err(Errno::ENXIO) => u64::MAX,
-        Err(_) => offset,
-    }
-}
-
-/// Those of applications, by the names under which they are set.
-async fn xattrs(tree: Tree<'_>, gfid: Gfid) -> Result<Dict, Errno> {
-    let mut dict = tree.ask(Getxattr { gfid, name: None, xdata: None }).await?.dict.unwrap_or_default();
-    dict.retain(|name, _| is_application_xattr(name.as_bytes()) && name != keys::XATTR_SELINUX);
-    dict.remove(keys::XATTR_SELINUX_KEPT).into_iter().for_each(|label| dict.set(keys::XATTR_SELINUX, label));
-    Ok(dict)
 }

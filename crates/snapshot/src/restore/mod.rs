@@ -2,16 +2,20 @@
 //!
 //! It goes down from the folder, one level at a time. What is in the way of a name is set aside, and removed at the end, so
 //! that a file or directory which was only moved gets its name back and is not copied. A restore that has ended
-//! half-way can be run again.
+//! half-way can be run again. A mirror's [`Transfer`] is a restore from another site's snapshot, which keeps all gfids.
 //!
 //! ```text
 //! guide    which names differ, and which inodes can be taken back (no I/O)
-//! tree     the calls on one side
+//! patches  which pages of a file differ (no I/O)
+//! tree     the calls on a graph
+//! source   the questions to the snapshot
 //! inodes   makes a new inode, and gives one its contents and attributes
 //! ```
 
 mod guide;
 mod inodes;
+mod patches;
+pub mod source;
 mod tree;
 
 use std::collections::{BTreeSet, HashMap};
@@ -26,14 +30,18 @@ use mortar_logic::snapshot::diff::{VolumeDiff, escaped};
 use mortar_types::{Errno, Gfid, Iatt};
 use mortar_volume::graph::Graph;
 use parking_lot::Mutex;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 
+pub use guide::Divergence;
 use guide::Guide;
-use inodes::Copier;
+use inodes::{BYTES_AT_ONCE, Copier};
+use source::{Source, SourceTree};
 use tree::{Name, Tree};
 
 /// How many names are worked on at the same time.
 const AT_ONCE: usize = 32;
+/// The same for a snapshot at another site, where each name takes three round trips.
+const AT_ONCE_FROM_AFAR: usize = 256;
 /// How many names are cleared before any of them is brought back. The two steps never overlap, because both move directories.
 const NAMES_IN_TURN: usize = 1024;
 /// Begins the name of what is set aside.
@@ -49,6 +57,15 @@ pub struct Restore {
     /// What differs between the snapshot and the volume, if both are of one volume and the paths are equal. A path that the
     /// snapshot lacks is then removed.
     pub diff: Option<VolumeDiff>,
+    pub progress: Arc<Mutex<CopyProgress>>,
+}
+
+/// Makes a whole volume equal to a snapshot of another site.
+pub struct Transfer {
+    pub snapshot: Arc<dyn Source>,
+    pub volume: Graph,
+    /// `None`: the two have no known moment in common, and everything is compared.
+    pub divergence: Option<Divergence>,
     pub progress: Arc<Mutex<CopyProgress>>,
 }
 
@@ -84,6 +101,11 @@ struct Errand {
 struct Restorer<'a> {
     copier: Copier<'a>,
     guide: Guide<'a>,
+    at_once: usize,
+    /// The volume may have any inode of the snapshot under another name, and no guide says where.
+    must_search: bool,
+    /// Held while a directory that was searched for is moved.
+    moving: tokio::sync::Mutex<()>,
     aside: Mutex<Vec<(Name, Vec<u8>)>>,
     /// For each file with several names that is done, its inode in the volume.
     linked: Mutex<HashMap<Gfid, Arc<OnceCell<Gfid>>>>,
@@ -97,11 +119,14 @@ fn below(dir: &[u8], name: &[u8]) -> Vec<u8> {
     [dir, b"/", name].concat()
 }
 
-/// Runs the futures, [`AT_ONCE`] at a time, and returns their results in any order. After a failure no more are begun, and
-/// those under way end.
 async fn all<T, E>(work: Vec<impl Future<Output = Result<T, E>>>) -> Result<Vec<T>, E> {
+    in_parallel(AT_ONCE, work).await
+}
+
+/// Runs the futures, and returns their results in any order. After a failure no more are begun, and those under way end.
+async fn in_parallel<T, E>(at_once: usize, work: Vec<impl Future<Output = Result<T, E>>>) -> Result<Vec<T>, E> {
     let (mut left, mut running, mut results) = (work.into_iter(), FuturesUnordered::new(), Ok(Vec::new()));
-    running.extend(left.by_ref().take(AT_ONCE));
+    running.extend(left.by_ref().take(at_once));
     while let Some(result) = running.next().await {
         results = results.and_then(|mut done: Vec<T>| result.map(|it| done.push(it)).map(|()| done));
         running.extend(left.next().filter(|_| results.is_ok()));
@@ -113,15 +138,12 @@ impl Restore {
     /// Succeeds when the result is on the disks.
     pub fn run(self) -> BoxFuture<'static, Result<(), RestoreError>> {
         Box::pin(async move {
-            let (old, new) = (Tree::of(&self.snapshot), Tree::of(&self.volume));
-            let restorer = Restorer {
-                copier: Copier { old, new, progress: &self.progress },
-                guide: Guide::of(self.diff.as_ref(), self.to.trim_end_matches('/').as_bytes()),
-                aside: Mutex::default(),
-                linked: Mutex::default(),
-            };
-            let restored = match restorer.run(&self.from, &self.to).await {
-                Err(RestoreError::Missing(_)) if self.diff.is_some() => remove(new, &self.to).await,
+            let (old, new, room) = (SourceTree(&self.snapshot), Tree::of(&self.volume), &Semaphore::new(BYTES_AT_ONCE));
+            let divergence = self.diff.map(|of_volume| Divergence { of_volume, ..Divergence::default() });
+            let guide = Guide::of(divergence.as_ref(), self.to.trim_end_matches('/').as_bytes());
+            let copier = Copier { old, new, progress: &self.progress, room, keeps_gfids: false };
+            let restored = match Restorer::new(copier, guide).run(&self.from, &self.to).await {
+                Err(RestoreError::Missing(_)) if divergence.is_some() => remove(&self.volume, &self.to).await,
                 restored => restored,
             };
             self.volume.leave().await;
@@ -131,12 +153,42 @@ impl Restore {
     }
 }
 
+impl Transfer {
+    /// Succeeds when the result is on the disks.
+    pub fn run(self) -> BoxFuture<'static, Result<(), RestoreError>> {
+        Box::pin(async move {
+            let (old, new, room) =
+                (SourceTree(&*self.snapshot), Tree::of(&self.volume), &Semaphore::new(BYTES_AT_ONCE));
+            let copier = Copier { old, new, progress: &self.progress, room, keeps_gfids: true };
+            let transferring = async {
+                // A file that comes back under its gfid must not find the shards that it had when it was removed.
+                self.volume.sweep_shards().await.map_err(at(b"/"))?;
+                let must_search = self.divergence.is_none() && !is_empty(&self.volume).await?;
+                let restorer = Restorer::new(copier, Guide::of(self.divergence.as_ref(), b""));
+                Restorer { at_once: AT_ONCE_FROM_AFAR, must_search, ..restorer }.run("/", "/").await
+            };
+            let transferred = transferring.await;
+            self.volume.leave().await;
+            transferred?;
+            new.sync().await.map_err(at(b"/"))
+        })
+    }
+}
+
+/// # Errors
+/// Its root cannot be listed.
+pub async fn is_empty(volume: &Graph) -> Result<bool, RestoreError> {
+    let tree = Tree::of(volume);
+    let listing = async { tree.list(tree.root().await?.gfid).await };
+    Ok(listing.await.map_err(at(b"/"))?.is_empty())
+}
+
 /// Whether the snapshot has this path, and the volume can get it.
 ///
 /// # Errors
 /// Why not, or one of them cannot be read.
 pub async fn check_path(snapshot: &Graph, volume: &Graph, path: &str) -> Result<(), RestoreError> {
-    let (new, way) = (Tree::of(volume), find(Tree::of(snapshot), path).await?);
+    let (new, way) = (Tree::of(volume), find(SourceTree(snapshot), path).await?);
     let (mut dir, mut reached) = (new.root().await.map_err(at(b"/"))?.gfid, Vec::new());
     for (name, _) in names(path).into_iter().zip(&way[1..]).filter(|(_, old)| old.is_dir()) {
         reached = below(&reached, &name);
@@ -149,17 +201,17 @@ pub async fn check_path(snapshot: &Graph, volume: &Graph, path: &str) -> Result<
     Ok(())
 }
 
-async fn remove(new: Tree<'_>, path: &str) -> Result<(), RestoreError> {
-    let way = match find(new, path).await {
+async fn remove(volume: &Graph, path: &str) -> Result<(), RestoreError> {
+    let way = match find(SourceTree(volume), path).await {
         Err(RestoreError::Missing(_)) => return Ok(()),
         way => way?,
     };
     let Some((dir, name)) = way.iter().nth_back(1).zip(names(path).pop()) else { return Ok(()) };
-    new.remove_all((dir.gfid, name)).await.map_err(at(path.as_bytes()))
+    Tree::of(volume).remove_all((dir.gfid, name)).await.map_err(at(path.as_bytes()))
 }
 
 /// The inodes from the root down to `path`.
-async fn find(old: Tree<'_>, path: &str) -> Result<Vec<Iatt>, RestoreError> {
+async fn find(old: SourceTree<'_>, path: &str) -> Result<Vec<Iatt>, RestoreError> {
     let mut way = vec![old.root().await.map_err(at(b"/"))?];
     for name in names(path) {
         let dir = way[way.len() - 1];
@@ -173,30 +225,38 @@ fn names(path: &str) -> Vec<Bytes> {
     path.split('/').filter(|name| !name.is_empty()).map(|name| Bytes::from(name.to_owned())).collect()
 }
 
-impl Restorer<'_> {
+impl<'a> Restorer<'a> {
+    fn new(copier: Copier<'a>, guide: Guide<'a>) -> Self {
+        let (moving, aside, linked) = Default::default();
+        Self { copier, guide, at_once: AT_ONCE, must_search: false, moving, aside, linked }
+    }
+
     async fn run(&self, from: &str, to: &str) -> Result<(), RestoreError> {
         let (mut visited, mut level) = self.begin(from, to).await?;
         while !level.is_empty() {
             self.copier.progress.lock().names_left += level.len() as u64;
             let mut dirs = Vec::new();
             for names in level.chunks(NAMES_IN_TURN) {
-                let errands = all(names.iter().map(|(dir, name)| self.clear(dir, name)).collect()).await?;
-                let brought = all(errands.into_iter().map(|errand| self.bring(errand)).collect());
+                let errands =
+                    in_parallel(self.at_once, names.iter().map(|(dir, name)| self.clear(dir, name)).collect()).await?;
+                let brought = in_parallel(self.at_once, errands.into_iter().map(|errand| self.bring(errand)).collect());
                 dirs.extend(brought.await?.into_iter().flatten());
             }
             level.clear();
             for some in dirs.chunks(NAMES_IN_TURN) {
-                level.extend(all(some.iter().map(|dir| self.names_of(dir)).collect()).await?.concat());
+                level.extend(
+                    in_parallel(self.at_once, some.iter().map(|dir| self.names_of(dir)).collect()).await?.concat(),
+                );
             }
             visited.extend(dirs);
         }
         let aside = std::mem::take(&mut *self.aside.lock());
-        for (name, path) in aside {
-            self.copier.new.remove_all(name).await.map_err(at(&path))?;
-        }
+        let remove =
+            |(name, path): (Name, Vec<u8>)| async move { self.copier.new.remove_all(name).await.map_err(at(&path)) };
+        all(aside.into_iter().map(remove).collect()).await?;
         // Last, because every change of a name moves the time of its directory.
         for some in visited.chunks(NAMES_IN_TURN) {
-            all(some.iter().map(|dir| self.finish(dir)).collect()).await?;
+            in_parallel(self.at_once, some.iter().map(|dir| self.finish(dir)).collect()).await?;
         }
         Ok(())
     }
@@ -248,9 +308,10 @@ impl Restorer<'_> {
         let (Copier { old, new, .. }, path) = (self.copier, below(&dir.path, name));
         let (former, place) = ((dir.old.gfid, name.clone()), (dir.new, name.clone()));
         let (wanted, there) = futures::try_join!(old.find(&former), new.find(&place)).map_err(at(&path))?;
-        let is_needed = |inode: &Iatt| self.guide.place(inode.gfid).is_some();
+        let is_needed = |inode: &Iatt| self.must_search || self.guide.place(inode.gfid).is_some();
         let serves = |there: &Iatt, wanted: &Iatt| {
-            there.gfid == wanted.gfid || there.is_dir() && wanted.is_dir() && !is_needed(there) && !is_needed(wanted)
+            let stands_in = there.is_dir() && wanted.is_dir() && !is_needed(there) && !is_needed(wanted);
+            there.gfid == wanted.gfid || stands_in && !self.copier.keeps_gfids
         };
         let kept = there.filter(|there| wanted.is_some_and(|wanted| serves(there, &wanted)));
         match there.filter(|_| kept.is_none()) {
@@ -286,28 +347,26 @@ impl Restorer<'_> {
         if let Some(kept) = kept {
             return Ok(kept.gfid);
         }
+        let (new, known) = (self.copier.new, self.guide.place(old.gfid));
         // An application may have moved it since the guide was made.
-        if let Some(now) = self.guide.place(old.gfid)
-            && self.copier.new.find(&now).await?.is_some_and(|there| there.gfid == old.gfid)
+        if let Some(now) = &known
+            && new.find(now).await?.is_some_and(|there| there.gfid == old.gfid)
         {
-            return self.copier.new.rename(&now, place).await.map(|()| old.gfid);
+            return new.rename(now, place).await.map(|()| old.gfid);
+        }
+        if (self.must_search || self.copier.keeps_gfids && known.is_some()) && new.has(old.gfid).await? {
+            let _alone = self.moving.lock().await;
+            return new.rename(&new.name_of(old.gfid).await?, place).await.map(|()| old.gfid);
         }
         self.copier.make(old, place).await
     }
 
     /// Also for symbolic links and special files.
     async fn bring_file(&self, old: &Iatt, is_kept: bool, place: &Name) -> Result<(), Errno> {
-        let (new, is_alive) = (self.copier.new, self.guide.place(old.gfid).is_some());
-        let linked = if is_alive && !is_kept { Some(new.link(old.gfid, place).await) } else { None };
-        // A brick with room may have made the link.
-        if linked == Some(Err(Errno::ENOSPC)) {
-            return Err(Errno::ENOSPC);
-        }
-        let is_back = is_kept || linked == Some(Ok(()));
-        let is_first = AtomicBool::new(false);
+        let (new, is_first) = (self.copier.new, AtomicBool::new(false));
         let first = || async {
             is_first.store(true, Ordering::Relaxed);
-            match is_back {
+            match is_kept || self.link_back(old, place).await? {
                 true => self.copier.mend(old, self.guide.differing(old.gfid)).await.map(|()| old.gfid),
                 false => self.copier.make(old, place).await,
             }
@@ -317,11 +376,24 @@ impl Restorer<'_> {
         }
         let once = Arc::clone(self.linked.lock().entry(old.gfid).or_default());
         let gfid = *once.get_or_try_init(first).await?;
-        match (is_first.into_inner(), is_back) {
+        match (is_first.into_inner(), is_kept) {
             (false, false) => new.link(gfid, place).await,
             // Another name has got a copy, because the file could not be linked there.
             (false, true) if gfid != old.gfid => self.copier.mend(old, self.guide.differing(old.gfid)).await,
             _ => Ok(()),
+        }
+    }
+
+    /// Gives the name to the volume's own inode. False if that is gone, or if a copy must do.
+    async fn link_back(&self, old: &Iatt, place: &Name) -> Result<bool, Errno> {
+        let new = self.copier.new;
+        if self.guide.place(old.gfid).is_none() && !(self.must_search && new.has(old.gfid).await?) {
+            return Ok(false);
+        }
+        match new.link(old.gfid, place).await {
+            // After ENOSPC a brick with room may have made the link.
+            Err(errno) if errno == Errno::ENOSPC || self.copier.keeps_gfids => Err(errno),
+            linked => Ok(linked.is_ok()),
         }
     }
 

@@ -1,8 +1,14 @@
-//! The calls of a restore on names, as root.
+//! The calls of a restore on a graph, as root.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use mortar_types::fop::{Fsyncdir, Link, Lookup, Opendir, Readdir, Releasedir, Rename, Rmdir, Unlink};
+use mortar_client::path;
+use mortar_logic::snapshot::past::is_application_xattr;
+use mortar_types::fop::{
+    Fsyncdir, Getxattr, Link, Lookup, Opendir, Read, Readdir, Releasedir, Rename, Rmdir, Seek, SeekWhat, Unlink,
+};
 use mortar_types::{Context, Dict, Errno, Fd, Fop, Fops, Gfid, Iatt, Pid, Value, keys};
 use mortar_volume::graph::Graph;
 
@@ -23,6 +29,11 @@ fn caller() -> Context {
     Context { pid: Pid(std::process::id().cast_signed()), is_root_user: true, ..Context::default() }
 }
 
+/// Whether a copy gets the xattr that is set under this name.
+pub(super) fn is_copied_xattr(name: &[u8]) -> bool {
+    is_application_xattr(name) && name != keys::XATTR_SELINUX_KEPT.as_bytes()
+}
+
 impl<'a> Tree<'a> {
     pub(super) const fn of(graph: &'a Graph) -> Self {
         Self { graph }
@@ -39,14 +50,86 @@ impl<'a> Tree<'a> {
             .stat)
     }
 
-    pub(super) async fn find(self, (parent, name): &Name) -> Result<Option<Iatt>, Errno> {
-        match self.ask(Lookup { gfid: Gfid::NULL, parent: *parent, flags: 0, name: name.clone(), xdata: None }).await {
-            Err(Errno::ENOENT) => Ok(None),
-            found => Ok(Some(found?.stat)),
+    /// Repeats `asking` until no brick has come or gone meanwhile. Distribute takes the names of a replica set that is
+    /// away for absent, and a copy would lose them. ENOTCONN: a set is away.
+    async fn of_all_sets<T, F>(self, asking: impl Fn() -> F) -> Result<T, Errno>
+    where
+        F: Future<Output = Result<T, Errno>>,
+    {
+        let (bricks, sets) = (self.graph.bricks(), self.graph.sets());
+        let copies = sets.first().map_or(1, |set| set.bricks.len());
+        loop {
+            let states: Vec<_> = bricks.iter().map(|brick| brick.state()).collect();
+            let are_up = || bricks.iter().map(|brick| brick.is_connected()).collect::<Vec<_>>();
+            let were_up = are_up();
+            if !were_up.chunks(copies).all(|set| set.contains(&true)) || !sets.iter().all(|set| set.layer.is_up()) {
+                return Err(Errno::ENOTCONN);
+            }
+            let answer = asking().await;
+            if are_up() == were_up && !states.iter().any(|state| state.has_changed().unwrap_or(false)) {
+                return answer;
+            }
         }
     }
 
+    async fn look_up(self, gfid: Gfid, (parent, name): &Name) -> Result<Iatt, Errno> {
+        let request = || Lookup { gfid, parent: *parent, flags: 0, name: name.clone(), xdata: None };
+        Ok(self.of_all_sets(|| self.ask(request())).await?.stat)
+    }
+
+    pub(super) async fn find(self, name: &Name) -> Result<Option<Iatt>, Errno> {
+        match self.look_up(Gfid::NULL, name).await {
+            Err(Errno::ENOENT) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// Whether the inode is there, under whatever name.
+    pub(super) async fn has(self, gfid: Gfid) -> Result<bool, Errno> {
+        match self.look_up(gfid, &(Gfid::NULL, Bytes::new())).await {
+            Err(Errno::ENOENT | Errno::ESTALE) => Ok(false),
+            found => Ok(found?.nlink > 0),
+        }
+    }
+
+    /// The name of a directory. No directory may be renamed meanwhile.
+    pub(super) async fn name_of(self, gfid: Gfid) -> Result<Name, Errno> {
+        let (ctx, top) = (caller(), &*self.graph.top);
+        let found = path::path(&ctx, top, gfid).await.ok_or(Errno::EIO)?;
+        let steps = path::steps(&ctx, top, gfid, &found).await.map_err(|failure| failure.errno)?;
+        steps.and_then(|mut steps| steps.pop()).ok_or(Errno::EIO)
+    }
+
+    pub(super) async fn read(self, gfid: Gfid, fd: Fd, range: Range<u64>) -> Result<Bytes, Errno> {
+        let size = (range.end - range.start) as u32;
+        Ok(self
+            .of_all_sets(|| self.ask(Read { gfid, fd, offset: range.start, size, flags: 0, xdata: None }))
+            .await?
+            .data)
+    }
+
+    /// Where the hole at `offset` ends: there, if there is none or the bricks cannot tell.
+    pub(super) async fn hole_end(self, gfid: Gfid, fd: Fd, offset: u64) -> u64 {
+        match self.of_all_sets(|| self.ask(Seek { gfid, fd, offset, what: SeekWhat::Data, xdata: None })).await {
+            Ok(found) => found.offset.max(offset),
+            Err(Errno::ENXIO) => u64::MAX,
+            Err(_) => offset,
+        }
+    }
+
+    /// Those of applications, by the names under which they are set.
+    pub(super) async fn xattrs(self, gfid: Gfid) -> Result<Dict, Errno> {
+        let mut dict = self.ask(Getxattr { gfid, name: None, xdata: None }).await?.dict.unwrap_or_default();
+        dict.retain(|name, _| is_application_xattr(name.as_bytes()) && name != keys::XATTR_SELINUX);
+        dict.remove(keys::XATTR_SELINUX_KEPT).into_iter().for_each(|label| dict.set(keys::XATTR_SELINUX, label));
+        Ok(dict)
+    }
+
     pub(super) async fn list(self, gfid: Gfid) -> Result<Vec<Bytes>, Errno> {
+        self.of_all_sets(|| self.list_once(gfid)).await
+    }
+
+    async fn list_once(self, gfid: Gfid) -> Result<Vec<Bytes>, Errno> {
         let fd = self.ask(Opendir { gfid, xdata: None }).await?.fd;
         let reading = async {
             let (mut names, mut offset) = (Vec::new(), 0);

@@ -118,6 +118,8 @@ impl Plan {
 
     /// Builds the layers over the bricks. Layers of `before` that are not reused get no more upcalls.
     pub fn finish(self, before: Option<&Graph>) -> Result<Graph, GraphError> {
+        // What layers know of one snapshot does not hold for another.
+        let before = before.filter(|before| before.snapshot() == super::snapshot_of(&self.volfile));
         let mut builder = Builder { plan: &self, before, layers: HashMap::new(), sets: Vec::new(), bricks: Vec::new() };
         for section in &self.volfile.volumes {
             builder.add(section)?;

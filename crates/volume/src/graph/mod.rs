@@ -184,6 +184,11 @@ impl Graph {
         self.snapshot_directory.clone()
     }
 
+    /// The number of the snapshot that the graph reads. For a secondary's mount it changes from graph to graph.
+    pub fn snapshot(&self) -> Option<u64> {
+        snapshot_of(&self.volfile)
+    }
+
     pub const fn options(&self) -> &GraphOptions {
         &self.options
     }
@@ -191,6 +196,11 @@ impl Graph {
     pub const fn volfile(&self) -> &Volfile {
         &self.volfile
     }
+}
+
+pub(crate) fn snapshot_of(volfile: &Volfile) -> Option<u64> {
+    let brick = volfile.volumes.iter().find_map(|section| section.option("remote-subvolume"))?;
+    mortar_logic::snapshot::split_view_name(brick).1
 }
 
 /// Checks whether a volfile could be run, without connecting to any brick.

@@ -96,10 +96,11 @@ impl Switch {
         if has_grown {
             *core.absences.grown_at.lock() = Some(Instant::now());
         }
+        // Caches know that `.snaps` is there, or missing, in any directory.
         let has_other_snaps = after.snapshot_directory() != before.snapshot_directory();
+        let has_other_files = has_other_snaps || after.snapshot() != before.snapshot();
         core.graph.store(Arc::new(after));
-        if has_other_snaps {
-            // Caches know that `.snaps` is there, or missing, in any directory.
+        if has_other_files {
             core.tell(Upcall::Recall { id: 0, what: [Recalled::everything()].into(), release: RecallGuard::default() });
         }
         retire();

@@ -127,7 +127,12 @@ impl ClientSession {
         if request.effect().is_change() && request.effect() != Effect::Marks {
             self.changes.fetch_add(1, Ordering::SeqCst);
         }
-        let protection = if ctx.is_internal() { Protection::None } else { self.brick.options().protection };
+        let protection = match self.brick.stack.store.is_closed() {
+            true if bound.enters_closed => Protection::None,
+            true => Protection::ReadOnly,
+            false if ctx.is_internal() => Protection::None,
+            false => self.brick.options().protection,
+        };
         if protection.refuses(&request) {
             return Err(Errno::EROFS.into());
         }

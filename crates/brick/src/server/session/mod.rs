@@ -188,6 +188,14 @@ impl ClientSession {
         }
     }
 
+    /// Disconnects a client that a closed brick would not admit.
+    pub(super) fn shut_out(&self) {
+        if self.bound().is_some_and(|bound| bound.view.is_none() && !bound.enters_closed) {
+            tracing::info!(peer = %self.connection.peer(), "disconnecting a client, because the volume is closed");
+            self.connection.close();
+        }
+    }
+
     /// The client's host; `None` before SETVOLUME.
     pub(super) fn host(&self, guard: Option<&Guard>) -> Option<ServedHost> {
         let bound = self.bound()?;
