@@ -384,6 +384,9 @@ pub enum System {
     /// Print this node's uuid
     #[command(override_usage = "system:: uuid get")]
     Uuid { get: Option<String> },
+    /// Do nothing: a mirror needs no keys for ssh
+    #[command(hide = true, override_usage = "system:: execute gsec_create")]
+    Execute { words: Vec<String> },
 }
 
 #[derive(Args, Debug, Clone)]

@@ -35,6 +35,8 @@ pub enum MirrorCommand {
         of: ListMirrors,
         key: String,
     },
+    /// The first step of GlusterFS's scripts, for which nothing is to be done.
+    MakeKeys,
 }
 
 /// GlusterFS's settings of its crawlers, rsync, ssh and logs, which scripts set.
@@ -159,6 +161,7 @@ async fn one(client: &Client, of: &ListMirrors) -> Result<ListedMirror, CallErro
 
 pub(crate) async fn execute(client: &Client, command: MirrorCommand) -> Result<Answer, CallError> {
     Ok(match command {
+        MirrorCommand::MakeKeys => Answer::Done,
         MirrorCommand::Status { of, .. } => Answer::Mirrors(client.call(&of).await?),
         MirrorCommand::Show { of, .. } | MirrorCommand::Ignore { of, .. } => {
             Answer::Mirrors(vec![one(client, &of).await?])

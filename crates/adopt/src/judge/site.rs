@@ -127,9 +127,10 @@ fn unserved(volume: &Volume, what: Unserved) -> Finding {
             format!("Stop the volume, then: gluster volume set {name} config.transport tcp"),
         ),
         Unserved::GeoReplication => (
-            "It has a session of geo-replication, which Mortar does not serve.",
+            "It has a session of geo-replication, which would miss what Mortar changes.",
             format!(
-                "Stop and delete the session (gluster volume geo-replication {name} status); copy from a mount instead."
+                "Stop and delete the session (gluster volume geo-replication {name} status), which keeps the files of both \
+                 sites. When both are adopted, 'create force' and 'start' send only what differs."
             ),
         ),
         Unserved::RestoredSnapshot => (

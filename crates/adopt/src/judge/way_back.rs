@@ -30,6 +30,11 @@ pub fn findings(files: &Files, state: &PoolConfig, node: Uuid) -> Vec<Finding> {
                 format!("Copy what you need from them, then run: mortar snapshot delete volume {}", volume.name);
             obstacles.push(Finding::new(Verdict::Stop, Topic::Snapshot, of_volume(volume), text).advise(advice));
         }
+        if !volume.mirrors.all.is_empty() {
+            let advice = format!("Run: mortar volume geo-replication {} delete force", volume.name);
+            let text = "GlusterFS cannot go on with its mirror.";
+            obstacles.push(Finding::new(Verdict::Stop, Topic::Volume, of_volume(volume), text).advise(advice));
+        }
         if volume.has_unasked_checksums() {
             let text = "Its checksums will be turned off, because GlusterFS does not keep them.";
             found.push(Finding::new(Verdict::Note, Topic::Option, of_volume(volume), text));

@@ -44,6 +44,10 @@ pub(super) fn command_of(top: Top) -> Result<Invocation, String> {
         Top::System(System::Getspec { name }) => Command::Getspec { name },
         Top::System(System::Uuid { get }) if get.as_deref() == Some("get") => Command::UuidGet,
         Top::System(System::Uuid { .. }) => return Err(String::new()),
+        Top::System(System::Execute { words }) if words.first().is_some_and(|word| word == "gsec_create") => {
+            Command::Mirror(crate::mirror::MirrorCommand::MakeKeys)
+        }
+        Top::System(System::Execute { .. }) => return Err(String::new()),
         Top::Plan { words } => return Ok(Invocation::Plan(plan::parse(&words)?)),
         Top::Status => Command::PoolStatus,
         Top::Top { volume } => Command::PoolTop { volume },

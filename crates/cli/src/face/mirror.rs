@@ -116,6 +116,7 @@ pub(super) fn gluster(command: &MirrorCommand, answer: &Answer) -> Output {
         MirrorCommand::Status { of, is_detailed } => return Output::out(gluster_status(of, *is_detailed, answer)),
         MirrorCommand::Show { key, .. } => return shown_settings(answer, *key),
         MirrorCommand::Ignore { key, .. } => return Output { stderr: ignored(key), ..Output::out(UPDATED) },
+        MirrorCommand::MakeKeys => return plain(command, answer),
         MirrorCommand::Steer(request) => request,
     };
     let verb = match request.action {
@@ -168,7 +169,7 @@ pub(super) fn xml(command: &MirrorCommand, answer: &Answer) -> Element {
             vec![node("config", settings(answer, *key).into_iter().map(|(name, value)| leaf(name, value)).collect())]
         }
         MirrorCommand::Steer(request) => vec![leaf("primary", &request.volume), leaf("secondary", other_of(request))],
-        MirrorCommand::Ignore { .. } => Vec::new(),
+        MirrorCommand::Ignore { .. } | MirrorCommand::MakeKeys => Vec::new(),
     };
     node("geoRep", children)
 }
@@ -193,6 +194,7 @@ pub(super) fn plain(command: &MirrorCommand, answer: &Answer) -> Output {
         MirrorCommand::Status { .. } => return Output::out(plain_status(listed(answer))),
         MirrorCommand::Show { key, .. } => return shown_settings(answer, *key),
         MirrorCommand::Ignore { key, .. } => return Output { stderr: ignored(key), ..Output::default() },
+        MirrorCommand::MakeKeys => return Output::remark("Note: A mirror uses the hosts' own keys, and no ssh."),
         MirrorCommand::Steer(request) => request,
     };
     let (volume, other) = (&request.volume, other_of(request));

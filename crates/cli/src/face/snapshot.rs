@@ -68,7 +68,7 @@ pub(crate) fn progress(done: CopyProgress, taken: Duration) -> String {
     let left = done
         .seconds_left(taken.as_secs())
         .filter(|left| *left > 0)
-        .map(|left| format!(", at least {} left", seconds(left)));
+        .map(|left| format!(", about {} left", seconds(left)));
     let rate = bytes(copied as f64 / taken.as_secs_f64());
     format!("{names} of {} names, {} at {rate}/s{}", names + names_left, bytes(copied as f64), left.unwrap_or_default())
 }

@@ -92,9 +92,13 @@ async fn create(node: &Arc<Node>, volume: &Volume, other: RemoteVolume, force: b
     node.version_to_raise(&adding(&mirror)).await?;
     node.record_missing_keys().await?;
     mirror.other = introduce(node, mirror.first_address.clone(), Greeting::of(node, volume, &mirror), force).await?;
+    let end = |other| MirrorEnd { node: Arc::clone(node), volume: volume.name.clone(), other };
     if force && volume.mirrors.with(mirror.other.volume_id).is_some() {
-        let end = MirrorEnd { node: Arc::clone(node), volume: volume.name.clone(), other: mirror.other.volume_id };
-        return end.steer(MirrorStep::Describe(mirror.other)).await;
+        return end(mirror.other.volume_id).steer(MirrorStep::Describe(mirror.other)).await;
+    }
+    if let Ok(former) = volume.mirror(Some(&other)) {
+        // The other site was built anew under its old names.
+        end(former.other.volume_id).steer(MirrorStep::Remove).await?;
     }
     node.write(adding(&mirror)).await.map(drop)
 }

@@ -11,7 +11,7 @@ use mortar_types::fop::{
 };
 use mortar_types::iatt::S_IFMT;
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_RDWR};
-use mortar_types::{Along, Dict, Errno, Fd, FileType, Gfid, Iatt, Value, key, keys};
+use mortar_types::{Along, Dict, Errno, Fd, FileType, FirstAttributes, FirstContents, Gfid, Iatt, Value, key, keys};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -24,6 +24,8 @@ use super::tree::{Name, Tree};
 pub(super) const BYTES_AT_ONCE: usize = 32 << 20;
 /// The most chunks of one file that are asked for together.
 const CHUNKS_AT_ONCE: usize = 32;
+/// The most that a CREATE takes along.
+const SMALL_BYTES_MAX: u64 = 128 << 10;
 
 #[derive(Clone, Copy)]
 pub(super) struct Copier<'a> {
@@ -66,10 +68,7 @@ impl Copier<'_> {
             }
             FileType::Regular => {
                 let (flags, along) = (O_RDWR | O_CREAT | O_EXCL, Along::NOTHING);
-                let made = self.new.ask(Create { parent, flags, mode: 0o600, umask, name, along, xdata }).await?;
-                let whole = 0..old.size;
-                self.fill(old, Written { gfid: made.stat.gfid, fd: made.fd, is_new: true }, vec![whole]).await?;
-                made.stat.gfid
+                return self.make_file(old, Create { parent, flags, mode: 0o600, umask, name, along, xdata }).await;
             }
             FileType::Symlink => {
                 let target = self.old.link_target(old.gfid).await?;
@@ -81,6 +80,41 @@ impl Copier<'_> {
             }
         };
         self.set_attributes(old, gfid).await.map(|()| gfid)
+    }
+
+    async fn make_file(self, old: &Iatt, mut request: Create) -> Result<Gfid, Errno> {
+        let (contents, xattrs) = futures::try_join!(self.small_contents(old), self.old.xattrs(old.gfid))?;
+        // Nobody can open a secondary's file before it has its ACL.
+        let stat = Iatt { ctime: std::time::SystemTime::now().into(), ..*old };
+        let attributes =
+            self.keeps_gfids.then(|| Box::new(FirstAttributes { stat, valid: UID | GID | MODE | ATIME | MTIME }));
+        let contents = contents.map(|data| FirstContents { data, attributes, ..FirstContents::default() });
+        request.along = Along { closes: contents.is_some(), contents };
+        let made = self.new.ask(request).await?;
+        let (gfid, fd, whole) = (made.stat.gfid, made.fd, 0..old.size);
+        if made.done.has_contents {
+            self.new.ask(Release { gfid, fd, xdata: None }).await?;
+            let mut progress = self.progress.lock();
+            progress.bytes += old.size;
+            progress.bytes_compared += old.size;
+        } else {
+            self.fill(old, Written { gfid, fd, is_new: true }, vec![whole]).await?;
+        }
+        self.give_attributes(old, gfid, xattrs).await.map(|()| gfid)
+    }
+
+    /// The contents of a file that has no hole, and can be made with one request.
+    async fn small_contents(self, old: &Iatt) -> Result<Option<Bytes>, Errno> {
+        match old.size {
+            0 => Ok(Some(Bytes::new())),
+            1..=SMALL_BYTES_MAX => {
+                match <[_; 1]>::try_from(self.old.contents(old.gfid, 0..old.size, Vec::new()).await?.0) {
+                    Ok([Patch::Data { bytes, .. }]) if bytes.len() as u64 == old.size => Ok(Some(bytes.into())),
+                    _ => Ok(None),
+                }
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Sets an inode back that the volume still has. Its contents are equal outside `differing`.
@@ -169,13 +203,17 @@ impl Copier<'_> {
         Ok(copied)
     }
 
-    /// In this order, because a new owner removes capabilities and set-ID bits, and an ACL changes the mode.
     pub(super) async fn set_attributes(self, old: &Iatt, gfid: Gfid) -> Result<(), Errno> {
+        self.give_attributes(old, gfid, self.old.xattrs(old.gfid).await?).await
+    }
+
+    /// In this order, because a new owner removes capabilities and set-ID bits, and an ACL changes the mode.
+    async fn give_attributes(self, old: &Iatt, gfid: Gfid, mut wanted: Dict) -> Result<(), Errno> {
         let (mut now, set) = (self.stat(gfid).await?, |valid| Setattr { gfid, stat: *old, valid, xdata: None });
         if (now.uid, now.gid) != (old.uid, old.gid) {
             now = self.new.ask(set(UID | GID)).await?.post;
         }
-        let (mut wanted, there) = futures::try_join!(self.old.xattrs(old.gfid), self.new.xattrs(gfid))?;
+        let there = self.new.xattrs(gfid).await?;
         let surplus: Vec<Bytes> = there
             .keys()
             .filter(|name| !wanted.contains(name))

@@ -40,7 +40,7 @@ use tree::{Name, Tree};
 
 /// How many names are worked on at the same time.
 const AT_ONCE: usize = 32;
-/// The same for a snapshot at another site, where each name takes three round trips.
+/// The same for a snapshot at another site, where each name takes two or three round trips.
 const AT_ONCE_FROM_AFAR: usize = 256;
 /// How many names are cleared before any of them is brought back. The two steps never overlap, because both move directories.
 const NAMES_IN_TURN: usize = 1024;
