@@ -72,6 +72,21 @@ groups:
         annotations:
           summary: 'A restore or a clone has ended half-way.'
           description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain restore-unfinished'
+      - alert: MortarMirrorFailing
+        expr: max without (instance, job) (mortar_finding{code="mirror-failing"}) > 0
+        annotations:
+          summary: 'A mirror cannot send its snapshot.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain mirror-failing'
+      - alert: MortarMirrorLate
+        expr: max without (instance, job) (mortar_finding{code="mirror-late"}) > 0
+        annotations:
+          summary: 'The second site is far behind.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain mirror-late'
+      - alert: MortarPromotionUnfinished
+        expr: max without (instance, job) (mortar_finding{code="promotion-unfinished"}) > 0
+        annotations:
+          summary: 'A secondary is on its way to becoming the primary.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain promotion-unfinished'
       - alert: MortarDiskReadOnly
         expr: max without (instance, job) (mortar_finding{code="disk-read-only"}) > 0
         annotations:

@@ -1,7 +1,7 @@
 //! The words of `volume geo-replication`, and the wait for a failback.
 
 use std::io::IsTerminal as _;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mortar_api::mirror::{
     ListMirrors, ListedMirror, MirrorAction, MirrorRole, MirrorSetting, RemoteVolume, SteerMirror,
@@ -179,7 +179,11 @@ pub(crate) async fn execute(client: &Client, command: MirrorCommand) -> Result<A
 /// The daemons do the work, also after Ctrl-C. Failures are shown, and waited out.
 async fn await_handover(client: &Client, of: &ListMirrors) -> Result<(), CallError> {
     const EVERY: Duration = Duration::from_millis(500);
-    let (is_terminal, mut shown) = (std::io::stderr().is_terminal(), None);
+    /// An earlier failure is that of the time before the command.
+    const NEWS_AFTER: Duration = Duration::from_secs(5);
+    const CALLED_OFF: &str = "The exchange of the roles has failed or was called off, and the other site stays the primary. \
+                              Its status and its daemon's log say why.";
+    let (is_terminal, mut shown, began) = (std::io::stderr().is_terminal(), None, Instant::now());
     loop {
         let mirror = one(client, of).await?.summary;
         if is_terminal {
@@ -189,15 +193,18 @@ async fn await_handover(client: &Client, of: &ListMirrors) -> Result<(), CallErr
             return Ok(());
         }
         if mirror.role == MirrorRole::Secondary && mirror.state == mortar_api::mirror::MirrorState::Passive {
-            return Err(Error::new(ErrorKind::Conflict, "The failback was called off.").into());
+            return Err(Error::new(ErrorKind::Conflict, CALLED_OFF).into());
         }
-        if let Some(why) = mirror.work.failure.as_ref().filter(|why| shown.as_ref() != Some(*why)) {
+        let sending =
+            || "the other site sends its changes. Its status shows how far that is, or why it fails.".to_owned();
+        let news = (began.elapsed() > NEWS_AFTER).then(|| mirror.work.failure.clone().unwrap_or_else(sending));
+        if let Some(why) = news.as_ref().filter(|_| news != shown) {
             eprintln!("Waiting: {}", mortar_logic::terminal_text::visible(why));
         }
         if is_terminal {
             eprint!("Catching up, {} behind", face::mirror::lag(&mirror));
         }
-        shown = mirror.work.failure;
+        shown = news;
         tokio::time::sleep(EVERY).await;
     }
 }

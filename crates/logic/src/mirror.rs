@@ -38,6 +38,8 @@ pub enum MirrorDuty {
     Yield,
     /// End a yield that the other site no longer wants, or take the handover that it offers.
     BecomePrimary,
+    /// The primary has called the handover off.
+    GiveUp,
     Hindered(MirrorHindrance),
 }
 
@@ -85,7 +87,7 @@ impl Mirror {
     /// For a site that [`Self::calls`].
     pub fn duty(&self, other: &MirrorStanding, now_ms: u64) -> MirrorDuty {
         use MirrorRole::{Primary, Promoting, Secondary, Yielding};
-        let is_wanted = other.handover == Some(Handover::Wanted);
+        let is_wanted = other.handover == Some(Handover::Wanted) && other.term == self.term;
         let is_in_step = self.synced.is_some_and(|synced| other.synced == Some(synced.id));
         let is_close = is_in_step && self.lag_ms(now_ms).is_some_and(|lag| lag < YIELDS_WITHIN_MS);
         match (self.role, other.role) {
@@ -103,6 +105,7 @@ impl Mirror {
                 MirrorDuty::BecomePrimary
             }
             (Secondary, Secondary) => MirrorDuty::Hindered(MirrorHindrance::NoPrimary),
+            (Secondary, Primary) if other.term > self.term => MirrorDuty::GiveUp,
             (Secondary, Primary) if other.activity != MirrorActivity::Started => {
                 MirrorDuty::Hindered(MirrorHindrance::NotStarted)
             }
@@ -156,6 +159,8 @@ mod tests {
         /// The snapshot arrives. With `false` the sender does not learn of it.
         Deliver(bool),
         Crash,
+        /// A primary that yields takes changes again, also while its last snapshot is on its way.
+        CallOff,
         Ask {
             wants_handover: bool,
         },
@@ -192,6 +197,9 @@ mod tests {
                     self.take(MirrorStep::BeginPromotion);
                     assert!(self.take(MirrorStep::EndPromotion));
                 }
+                MirrorDuty::GiveUp => {
+                    assert!(self.take(MirrorStep::Demote { wants_handover: false, term: heard.term }));
+                }
                 MirrorDuty::Rest | MirrorDuty::Hindered(_) => {}
             }
         }
@@ -223,8 +231,12 @@ mod tests {
             SiteEvent::Act => site.act(now_ms),
             SiteEvent::Deliver(is_confirmed) => site.deliver(other, is_confirmed),
             SiteEvent::Crash => (site.heard, site.sending) = (None, None),
+            SiteEvent::CallOff if site.mirror.role == MirrorRole::Yielding => {
+                site.heard = None;
+                assert!(site.take(MirrorStep::EndPromotion));
+            }
             SiteEvent::Ask { wants_handover } if site.mirror.role == MirrorRole::Secondary => {
-                assert!(site.take(MirrorStep::Demote { wants_handover }));
+                assert!(site.take(MirrorStep::Demote { wants_handover, term: other.mirror.term }));
             }
             _ => {}
         }
@@ -238,6 +250,7 @@ mod tests {
             6 => Just(SiteEvent::Act),
             6 => proptest::bool::weighted(0.8).prop_map(SiteEvent::Deliver),
             1 => Just(SiteEvent::Crash),
+            1 => Just(SiteEvent::CallOff),
             1 => proptest::bool::weighted(0.8).prop_map(|wants_handover| SiteEvent::Ask { wants_handover }),
         ]
     }
@@ -254,6 +267,21 @@ mod tests {
                 prop_assert!(primaries.len() < 2 && primaries.iter().all(|it| it.writes == writes), "{sites:#?}");
             }
         }
+    }
+
+    #[test]
+    fn a_handover_that_the_primary_has_called_off_does_not_begin_again() {
+        let mut sites = [MirrorRole::Primary, MirrorRole::Secondary].map(SimulatedSite::new);
+        happen(&mut sites, 1, SiteEvent::Ask { wants_handover: true }, 0);
+        assert!(sites[0].take(MirrorStep::Yield));
+        happen(&mut sites, 0, SiteEvent::CallOff, 0);
+        for now in 1..10 {
+            for event in [SiteEvent::Greet, SiteEvent::Act, SiteEvent::Deliver(true)] {
+                happen(&mut sites, 0, event, now * 1000);
+                assert_eq!(sites[0].mirror.role, MirrorRole::Primary);
+            }
+        }
+        assert_eq!(sites[1].mirror.handover, None);
     }
 
     #[test]

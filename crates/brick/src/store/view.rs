@@ -207,10 +207,10 @@ impl View {
         } else {
             let parent = self.directory(request.parent)?;
             permit(ctx, &parent, Want::SEARCH)?;
-            (self.entry(request.parent, request.name)?.ok_or(Errno::ENOENT)?, parent.iatt(request.parent))
+            (self.entry(request.parent, request.name.clone())?.ok_or(Errno::ENOENT)?, parent.iatt(request.parent))
         };
         let missing = if postparent.is_dir() { Errno::EIO } else { Errno::ENOENT };
-        let record = self.moment().inode(gfid)?.ok_or(missing)?;
+        let record = self.moment().inode_at(request.parent, &request.name, gfid)?.ok_or(missing)?;
         Ok(LookupReply { stat: record.iatt(gfid), postparent, xdata: Some(answers(&record, request.xdata.as_ref())) })
     }
 
@@ -251,7 +251,7 @@ impl View {
             };
             let Some(gfid) = self.entry(parent, name.clone())? else { continue };
             // A lost inode has no attributes here, and its lookup fails.
-            let record = self.moment().inode(gfid)?;
+            let record = self.moment().inode_at(parent, name, gfid)?;
             let (stat, xdata) = record.map(|it| (it.iatt(gfid), answers(&it, xdata))).unwrap_or_default();
             room = left.saturating_sub(
                 xdata.iter().map(|(key, value)| key.len() + value.as_bytes().map_or(8, Bytes::len)).sum(),

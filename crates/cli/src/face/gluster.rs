@@ -205,7 +205,7 @@ fn failure(command: &Command, why: &str) -> Output {
         Command::VolumeTop { .. } => format!("{why}\nvolume top unsuccessful"),
         Command::Snapshot(command) => snapshot::gluster_failure(command, why) + "\nSnapshot command failed",
         Command::ChangeBitrot(_) | Command::Scrub(_) => format!("Bitrot command failed : {why}"),
-        Command::Mirror(_) => format!("{why}\ngeo-replication command failed"),
+        Command::Mirror(_) => format!("{why}\n{}", super::mirror::FAILED),
         Command::ChangeQuota(_) => format!("quota command failed : {why}"),
         Command::ListLimits(_) => return Output::fail(format!("quota command failed : {why}"), 2),
         // GlusterFS's heal info is a program of its own: it complains on stdout and exits 254.

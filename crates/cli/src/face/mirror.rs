@@ -12,6 +12,7 @@ use super::{Output, snapshot};
 use crate::execute::Answer;
 use crate::mirror::{BANDWIDTH, CHECKPOINT, INTERVAL, MirrorCommand};
 
+pub(super) const FAILED: &str = "geo-replication command failed";
 const UNKNOWN: &str = "N/A";
 /// GlusterFS's columns, with their names in XML. `status` without `detail` has the first nine.
 const COLUMNS: [(&str, &str); 16] = [
@@ -33,6 +34,7 @@ const COLUMNS: [(&str, &str); 16] = [
     ("CHECKPOINT COMPLETION TIME", "checkpoint_completion_time"),
 ];
 const BRIEF_COLUMNS: usize = 9;
+const SECONDARY: usize = 4;
 
 fn listed(answer: &Answer) -> &[ListedMirror] {
     if let Answer::Mirrors(mirrors) = answer { mirrors } else { &[] }
@@ -113,7 +115,7 @@ fn other_of(request: &SteerMirror) -> String {
 pub(super) fn gluster(command: &MirrorCommand, answer: &Answer) -> Output {
     const UPDATED: &str = "geo-replication config updated successfully\n";
     let request = match command {
-        MirrorCommand::Status { of, is_detailed } => return Output::out(gluster_status(of, *is_detailed, answer)),
+        MirrorCommand::Status { of, is_detailed } => return gluster_status(of, *is_detailed, answer),
         MirrorCommand::Show { key, .. } => return shown_settings(answer, *key),
         MirrorCommand::Ignore { key, .. } => return Output { stderr: ignored(key), ..Output::out(UPDATED) },
         MirrorCommand::MakeKeys => return plain(command, answer),
@@ -133,15 +135,16 @@ pub(super) fn gluster(command: &MirrorCommand, answer: &Answer) -> Output {
     Output::out(format!("{verb} geo-replication session between {volume} & {other} has been successful\n"))
 }
 
-fn gluster_status(of: &ListMirrors, is_detailed: bool, answer: &Answer) -> String {
+fn gluster_status(of: &ListMirrors, is_detailed: bool, answer: &Answer) -> Output {
     let of_session = |it: &&ListedMirror| (0..it.bricks.len()).map(|index| cells(it, index)).collect::<Vec<_>>();
     let rows: Vec<[String; 16]> = sessions(answer).iter().flat_map(of_session).collect();
     if rows.is_empty() {
-        return match (&of.volume, &of.other) {
+        let stdout = match (&of.volume, &of.other) {
             (Some(volume), Some(other)) => format!("No active geo-replication sessions between {volume} and {other}\n"),
             (Some(volume), None) => format!("No active geo-replication sessions for {volume}\n"),
             _ => "No active geo-replication sessions\n".to_owned(),
         };
+        return Output { stdout, ..Output::fail(FAILED, 1) };
     }
     let (head, shown) =
         (COLUMNS.map(|(title, _)| title.to_owned()), if is_detailed { COLUMNS.len() } else { BRIEF_COLUMNS });
@@ -153,7 +156,7 @@ fn gluster_status(of: &ListMirrors, is_detailed: bool, answer: &Answer) -> Strin
         (0..COLUMNS.len()).map(cell).collect::<Vec<_>>().join(" ") + "\n"
     };
     let rule = "-".repeat(4 + (0..shown).map(width).sum::<usize>());
-    format!(" \n{}{rule}\n{}", line(&head), rows.iter().map(line).collect::<String>())
+    Output::out(format!(" \n{}{rule}\n{}", line(&head), rows.iter().map(line).collect::<String>()))
 }
 
 pub(super) fn xml(command: &MirrorCommand, answer: &Answer) -> Element {
@@ -178,7 +181,8 @@ fn xml_session(mirror: &ListedMirror) -> Element {
     /// The order of GlusterFS's elements. The node's id comes before the last three.
     const ORDER: [usize; 15] = [0, 2, 3, 4, 5, 6, 7, 9, 10, 11, 12, 14, 8, 13, 15];
     let pair = |index: usize| {
-        let cells = cells(mirror, index);
+        let mut cells = cells(mirror, index);
+        cells[SECONDARY].insert_str(0, "ssh://");
         let mut children: Vec<_> = ORDER.iter().map(|at| leaf(COLUMNS[*at].1, &cells[*at])).collect();
         children.insert(ORDER.len() - 3, leaf("primary_node_uuid", mirror.bricks[index].1));
         node("pair", children)
@@ -201,7 +205,7 @@ pub(super) fn plain(command: &MirrorCommand, answer: &Answer) -> Output {
     let words = format!("mortar volume geo-replication {volume}");
     let said = match request.action {
         MirrorAction::Create => {
-            format!("{other} is the secondary of {volume}. Start the mirror: {words} {other} start")
+            format!("{other} is the secondary of {volume}. Start the mirror, unless it runs: {words} {other} start")
         }
         MirrorAction::Accept(_) => format!("That site may make {volume} its secondary. Repeat its 'create' now."),
         MirrorAction::Start | MirrorAction::Resume => format!("The mirror of {volume} runs. Follow it: {words} status"),
@@ -252,4 +256,33 @@ fn plain_status(mirrors: &[ListedMirror]) -> String {
         }
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use mortar_api::mirror::{MirrorCheckpoint, MirrorSettings, MirrorWork, RemoteVolume, SyncedSnapshot};
+    use mortar_api::volume::BrickRef;
+
+    use super::*;
+
+    #[test]
+    fn the_status_is_laid_out_as_that_of_glusterfs() {
+        let id = Default::default();
+        let summary = MirrorSummary {
+            other: RemoteVolume { host: "gfs2".to_owned(), volume: "c".to_owned() },
+            other_id: id,
+            role: MirrorRole::Primary,
+            state: MirrorState::Active,
+            settings: MirrorSettings::default(),
+            synced: Some(SyncedSnapshot { id, taken_ms: 1_799_580_988_000 }),
+            lag_ms: None,
+            checkpoint: Some(MirrorCheckpoint { at_ms: 1_799_581_027_000, reached_ms: None }),
+            work: MirrorWork { receiver: Some(String::new()), ..MirrorWork::default() },
+        };
+        let bricks = vec![(BrickRef { host: "gfs1".to_owned(), path: "/srv/gfs/a".to_owned() }, id)];
+        let answer = Answer::Mirrors(vec![ListedMirror { volume: "v".to_owned(), bricks, set_len: 1, summary }]);
+        let shown = gluster_status(&ListMirrors::default(), true, &answer);
+        assert_eq!(shown.stdout, include_str!("../../tests/golden/geo-replication-status-detail.txt"));
+        assert_eq!(gluster_status(&ListMirrors::default(), true, &Answer::Mirrors(Vec::new())).code, 1);
+    }
 }

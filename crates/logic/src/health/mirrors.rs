@@ -1,14 +1,14 @@
 //! Mirrors that fail, fall behind, or have stopped in the middle of a promotion.
 
 use mortar_api::mirror::{MirrorActivity, MirrorRole, MirrorState, MirrorSummary, MirrorWork};
-use mortar_api::status::{Finding, Remedy};
+use mortar_api::status::{BrickReport, Finding, Remedy};
 
 use super::{Observation, faults, finding, remedy};
 use crate::pool::Volume;
 use crate::pool::mirror::{Handover, Mirror};
 use crate::values;
 
-/// A late mirror gives its snapshots up when a disk has less than one part in so many free.
+/// A mirror gives its snapshots up when a disk has less than one part in so many free.
 const FULL_PARTS: u64 = 20;
 
 pub(super) fn find(observed: &Observation<'_>) -> Vec<Finding> {
@@ -40,12 +40,18 @@ pub fn summary(observed: &Observation<'_>, volume: &Volume, mirror: &Mirror) -> 
 }
 
 /// Whether a primary that cannot send is to delete the snapshots of this mirror, which keep all that has been overwritten or removed since.
-/// The next transfer then compares everything.
+/// The next transfer then compares everything, which a short outage is not worth while they take little.
 pub fn must_give_way(observed: &Observation<'_>, volume: &Volume, mirror: &Mirror) -> bool {
-    let mut disks = volume.bricks.iter().filter_map(|brick| observed.brick_report(volume, brick)?.disk.as_ref());
-    mirror.role == MirrorRole::Primary
-        && (mirror.is_late(observed.now_ms) || mirror.synced.is_none())
-        && disks.any(|disk| disk.bytes_free < disk.bytes_total / FULL_PARTS)
+    let is_pressed = |report: &BrickReport| {
+        let is_worth_it =
+            |free| mirror.is_late(observed.now_ms) || report.past.as_ref().is_some_and(|it| it.bytes > free);
+        report
+            .disk
+            .as_ref()
+            .is_some_and(|disk| disk.bytes_free < disk.bytes_total / FULL_PARTS && is_worth_it(disk.bytes_free))
+    };
+    let mut reports = volume.bricks.iter().filter_map(|brick| observed.brick_report(volume, brick));
+    mirror.role == MirrorRole::Primary && reports.any(is_pressed)
 }
 
 fn trouble(observed: &Observation<'_>, volume: &Volume, mirror: &Mirror) -> Option<Finding> {
@@ -111,31 +117,36 @@ mod tests {
     use super::*;
     use crate::pool::mirror::MirrorSite;
 
-    fn mirrored(lag_s: u64, bytes_free: u64) -> (Pool, Volume) {
-        let mut pool =
-            Pool::replica_2().told(2, |report| report.bricks[0].disk.as_mut().unwrap().bytes_free = bytes_free);
-        let (volume_id, members, keys) = Default::default();
+    /// Its last snapshot is from the time 0.
+    fn mirrored() -> Pool {
+        let (mut pool, (volume_id, members, keys)) = (Pool::replica_2(), Default::default());
         let other = MirrorSite { volume: "copy".to_owned(), volume_id, members, keys };
-        let synced = Some(SyncedSnapshot { id: Uuid::nil(), taken_ms: pool.observed().now_ms - lag_s * 1000 });
+        let synced = Some(SyncedSnapshot { id: Uuid::nil(), taken_ms: 0 });
         let mirror = Mirror::new(other, "far".to_owned(), Default::default(), MirrorRole::Primary);
         pool.volume().mirrors.all.push(Mirror { synced, activity: MirrorActivity::Stopped, ..mirror });
-        let volume = pool.volume().clone();
-        (pool, volume)
+        pool
     }
 
     #[test]
     fn a_mirror_that_is_stopped_and_forgotten_becomes_a_finding() {
-        let codes = |lag_s| mirrored(lag_s, 900).0.findings().into_iter().filter(|it| it.code.starts_with("mirror"));
-        assert_eq!(codes(290).count(), 0);
-        let late = codes(310).next().unwrap();
-        assert_eq!(late.remedies[0].command, "mortar volume geo-replication imap0 far::copy start");
+        let pool = mirrored();
+        let found = |now_ms| find(&Observation { now_ms, ..pool.observed() });
+        assert!(found(290_000).is_empty());
+        assert_eq!(found(310_000)[0].remedies[0].command, "mortar volume geo-replication imap0 far::copy start");
     }
 
     #[test]
-    fn only_a_late_mirror_gives_way_and_only_to_a_full_disk() {
-        for (lag_s, bytes_free, expected) in [(310, 49, true), (310, 50, false), (290, 0, false)] {
-            let (pool, volume) = mirrored(lag_s, bytes_free);
-            assert_eq!(must_give_way(&pool.observed(), &volume, &volume.mirrors.all[0]), expected);
+    fn a_mirror_gives_way_to_a_full_disk_if_it_is_late_or_keeps_much() {
+        for (now_ms, bytes_free, bytes, expected) in
+            [(310_000, 49, 0, true), (310_000, 50, 900, false), (5000, 20, 20, false), (5000, 20, 21, true)]
+        {
+            let pool = mirrored().told(2, |report| {
+                report.bricks[0].disk.as_mut().unwrap().bytes_free = bytes_free;
+                report.bricks[0].past = Some(mortar_api::snapshot::PastReport { bytes, ..Default::default() });
+            });
+            let observed = Observation { now_ms, ..pool.observed() };
+            let volume = &observed.state.volumes["imap0"];
+            assert_eq!(must_give_way(&observed, volume, &volume.mirrors.all[0]), expected);
         }
     }
 }

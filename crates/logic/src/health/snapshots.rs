@@ -21,8 +21,8 @@ pub(super) fn summary(observed: &Observation<'_>, volume: &Volume) -> Option<Sna
     let (kept, schedule) = (&volume.snapshots.kept, volume.snapshots.schedule);
     let of_set = |set: &[Brick]| set.iter().filter_map(|brick| Some(past(observed, volume, brick)?.bytes)).max();
     (!kept.is_empty() || !schedule.is_off()).then(|| SnapshotSummary {
-        count: kept.len(),
-        newest_ms: kept.last().map(|newest| newest.created_ms),
+        count: volume.snapshots.counted(),
+        newest_ms: kept.iter().rfind(|snapshot| !snapshot.origin.is_mirror()).map(|newest| newest.created_ms),
         bytes: volume.sets().filter_map(of_set).sum(),
         schedule,
     })

@@ -61,7 +61,7 @@ pub struct Mirror {
     /// Where the other site was when the mirror was made. Its members' names may be unknown here.
     pub first_address: HostPort,
     pub role: MirrorRole,
-    /// Counts the promotions, so that it shows which of two primaries is the later one.
+    /// Counts the promotions and the yields that were called off, so that it shows which of two primaries is the later one.
     pub term: u64,
     pub activity: MirrorActivity,
     pub settings: MirrorSettings,
@@ -129,8 +129,10 @@ pub enum MirrorStep {
         is_last: bool,
     },
     Yield,
+    /// `term`: the primary's. A wish for a handover holds for that term only.
     Demote {
         wants_handover: bool,
+        term: u64,
     },
     BeginPromotion,
     EndPromotion,
@@ -174,6 +176,8 @@ pub enum MirrorRefusal {
     BadInterval,
     #[error("The bandwidth is at least 16KB a second.")]
     BadBandwidth,
+    #[error("A code has four groups of four letters or digits. 'create' at the other site shows it.")]
+    BadCode,
 }
 
 impl Mirror {
@@ -252,8 +256,8 @@ impl Mirror {
             (MirrorStep::SetActivity(activity), Primary) => self.activity = activity,
             (MirrorStep::Configure(setting), Primary | Yielding) => self.configure(setting)?,
             (MirrorStep::Claim { transfer, term, settings }, Secondary) => {
+                self.handover.take_if(|it| *it == Handover::Offered || term != self.term);
                 (self.transfer, self.term, self.settings) = (Some(transfer), term, settings);
-                self.handover.take_if(|it| *it == Handover::Offered);
             }
             (MirrorStep::Begin { transfer }, Secondary) if self.transfer == Some(transfer) => {
                 self.tree = LiveTree::HalfWritten;
@@ -274,12 +278,12 @@ impl Mirror {
                 return Err(MirrorRefusal::NotAlone(volume));
             }
             (MirrorStep::Yield, Primary) => self.role = Yielding,
-            (MirrorStep::Demote { wants_handover }, Primary | Yielding | Secondary) => {
-                (self.role, self.handover) = (Secondary, wants_handover.then_some(Handover::Wanted));
+            (MirrorStep::Demote { wants_handover, term }, Primary | Yielding | Secondary) => {
+                (self.role, self.term, self.handover) = (Secondary, term, wants_handover.then_some(Handover::Wanted));
             }
             (MirrorStep::BeginPromotion, Secondary | Promoting) => (self.role, self.transfer) = (Promoting, None),
-            (MirrorStep::EndPromotion, role @ (Promoting | Yielding)) => {
-                self.term += u64::from(role == Promoting);
+            (MirrorStep::EndPromotion, Promoting | Yielding) => {
+                self.term += 1;
                 (self.role, self.activity) = (Primary, MirrorActivity::Started);
                 (self.tree, self.handover) = (LiveTree::Own, None);
             }
@@ -349,6 +353,7 @@ pub(super) fn apply(volume: &mut Volume, change: MirrorChange) -> Result<(), Mir
     let (name, was) =
         (volume.name.clone(), (volume.mirrors.closing().is_some(), volume.shown_snapshot().map(|it| it.id)));
     match change {
+        MirrorChange::Accept { code } if !is_code(&code) => return Err(MirrorRefusal::BadCode),
         MirrorChange::Accept { code } => volume.mirrors.accepted = Some(code),
         MirrorChange::Add { mirror } => {
             check_new(volume, &mirror)?;
@@ -384,6 +389,11 @@ pub(super) fn apply(volume: &mut Volume, change: MirrorChange) -> Result<(), Mir
     Ok(())
 }
 
+fn is_code(text: &str) -> bool {
+    text.len() == 19
+        && text.split('-').all(|group| group.len() == 4 && group.bytes().all(|it| it.is_ascii_alphanumeric()))
+}
+
 fn check_new(volume: &Volume, new: &Mirror) -> Result<(), MirrorRefusal> {
     let (name, all) = (volume.name.clone(), &volume.mirrors.all);
     Err(match () {
@@ -398,4 +408,100 @@ fn check_new(volume: &Volume, new: &Mirror) -> Result<(), MirrorRefusal> {
         () if volume.snapshots.restoring.is_some() => MirrorRefusal::Restoring(name),
         () => return Ok(()),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::snapshot::{Restoring, SnapshotChange};
+    use super::super::{Command, Member, NewBrick, NewVolume, PoolConfig, Refusal, apply};
+    use super::*;
+
+    const OTHER: Uuid = Uuid::from_u128(9);
+
+    struct MirroredPool(PoolConfig);
+
+    impl MirroredPool {
+        fn of(role: MirrorRole) -> Self {
+            let (mut state, id, name) = (PoolConfig::default(), Uuid::from_u128(1), "v".to_owned());
+            let member = Member { uuid: id, hostname: "h".to_owned(), other_names: Vec::new(), peer_port: 1, port: 1 };
+            let bricks = vec![NewBrick { host: "h".to_owned(), node: Some(id), path: "/b".to_owned() }];
+            let (layout, force, created_ms) = (VolumeLayout::Distribute, false, 1);
+            let volume =
+                NewVolume { name: name.clone(), id, layout, bricks, force, username: id, password: id, created_ms };
+            let other = MirrorSite { volume: "w".to_owned(), volume_id: OTHER, members: Vec::new(), keys: [].into() };
+            let mirror = Box::new(Mirror::new(other, "far".to_owned(), HostPort::default(), role));
+            for command in [
+                Command::Form { pool_id: id, member, born: VERSION },
+                Command::CreateVolume(volume),
+                Command::StartVolume { name: name.clone(), force },
+                Command::ChangeMirrors { volume: name, change: MirrorChange::Add { mirror } },
+            ] {
+                apply(&mut state, command).unwrap();
+            }
+            Self(state)
+        }
+
+        fn steer(&mut self, step: MirrorStep) -> Result<(), Refusal> {
+            let change = MirrorChange::Steer { other: OTHER, step };
+            apply(&mut self.0, Command::ChangeMirrors { volume: "v".to_owned(), change }).map(drop)
+        }
+
+        fn change(&mut self, change: SnapshotChange) -> Result<(), Refusal> {
+            apply(&mut self.0, Command::ChangeSnapshots { volume: "v".to_owned(), change }).map(drop)
+        }
+
+        fn receive(&mut self, number: u64) {
+            let (transfer, snapshot) =
+                (Uuid::from_u128(number.into()), snapshot(number, SnapshotOrigin::Mirror(OTHER)));
+            self.steer(MirrorStep::Claim { transfer, term: 0, settings: MirrorSettings::default() }).unwrap();
+            self.steer(MirrorStep::Begin { transfer }).unwrap();
+            self.change(SnapshotChange::Add { snapshot }).unwrap();
+            self.steer(MirrorStep::Arrive { transfer, synced: SyncedSnapshot { id: transfer, taken_ms: 0 } }).unwrap();
+        }
+
+        fn kept(&self) -> Vec<u64> {
+            self.0.volumes["v"].snapshots.kept.iter().map(|snapshot| snapshot.number).collect()
+        }
+    }
+
+    fn snapshot(number: u64, origin: SnapshotOrigin) -> Snapshot {
+        let (name, id) = (format!("s{number}"), Uuid::from_u128(number.into()));
+        Snapshot { name, id, number, created_ms: 0, description: None, sets: 1, is_active: false, origin }
+    }
+
+    #[test]
+    fn a_mirror_that_is_deleted_leaves_no_snapshot_even_if_one_was_being_taken() {
+        let mut pool = MirroredPool::of(MirrorRole::Primary);
+        let add = |number| SnapshotChange::Add { snapshot: snapshot(number, SnapshotOrigin::Mirror(OTHER)) };
+        pool.change(add(1)).unwrap();
+        pool.steer(MirrorStep::Remove).unwrap();
+        assert!(pool.change(add(2)).is_err() && pool.kept().is_empty());
+    }
+
+    #[test]
+    fn a_secondary_is_not_restored_and_keeps_what_it_shows_and_what_its_admin_has_kept() {
+        let mut pool = MirroredPool::of(MirrorRole::Secondary);
+        pool.receive(1);
+        let kept = Snapshot { name: "kept".to_owned(), ..snapshot(1, SnapshotOrigin::Admin) };
+        pool.change(SnapshotChange::Keep { snapshot: kept }).unwrap();
+        [2, 3].into_iter().for_each(|number| pool.receive(number));
+        let restoring = Restoring { snapshot: "kept".to_owned(), path: None, is_closed: false };
+        assert!(pool.change(SnapshotChange::BeginRestore { restoring }).is_err());
+        assert!(pool.change(SnapshotChange::Add { snapshot: snapshot(4, SnapshotOrigin::Admin) }).is_err());
+        assert!(pool.change(SnapshotChange::Delete { ids: vec![Uuid::from_u128(3)] }).is_err());
+        pool.change(SnapshotChange::Expire { ids: [1, 2, 3].map(Uuid::from_u128).into() }).unwrap();
+        assert_eq!(pool.kept(), [1, 3]);
+    }
+
+    #[test]
+    fn a_promotion_ends_the_transfer_and_drops_the_snapshots_of_half_written_trees() {
+        let (mut pool, transfer) = (MirroredPool::of(MirrorRole::Secondary), Uuid::from_u128(1));
+        pool.receive(1);
+        pool.change(SnapshotChange::Add { snapshot: snapshot(2, SnapshotOrigin::Mirror(OTHER)) }).unwrap();
+        pool.steer(MirrorStep::BeginPromotion).unwrap();
+        assert!(pool.steer(MirrorStep::Begin { transfer }).is_err());
+        assert!(pool.0.volumes["v"].snapshot_terms().is_closed);
+        pool.steer(MirrorStep::EndPromotion).unwrap();
+        assert_eq!((pool.kept(), pool.0.volumes["v"].snapshot_terms().is_closed), (vec![1], false));
+    }
 }

@@ -136,9 +136,12 @@ impl Refusal {
             Self::Spare(SpareRefusal::Missing(_)) | Self::Growth(GrowthRefusal::Missing(_)) => RefusalKind::NotFound,
             Self::Spare(SpareRefusal::ShortWait) => RefusalKind::Invalid,
             Self::Mirror(MirrorRefusal::Missing(_)) => RefusalKind::NotFound,
-            Self::Mirror(MirrorRefusal::Several(_) | MirrorRefusal::BadInterval | MirrorRefusal::BadBandwidth) => {
-                RefusalKind::Invalid
-            }
+            Self::Mirror(
+                MirrorRefusal::Several(_)
+                | MirrorRefusal::BadCode
+                | MirrorRefusal::BadInterval
+                | MirrorRefusal::BadBandwidth,
+            ) => RefusalKind::Invalid,
             Self::Spare(_) | Self::Growth(_) | Self::Mirror(_) => RefusalKind::Conflict,
             Self::Access(_) | Self::Quota(_) | Self::Snapshot(_) | Self::Bitrot(_) => RefusalKind::Conflict,
             Self::NoSuchVolume(_) | Self::NotAMember(_) | Self::NoSuchBrick { .. } => RefusalKind::NotFound,

@@ -254,6 +254,9 @@ pub(super) fn apply<'a>(state: &'a mut PoolConfig, name: &str, change: SnapshotC
             {
                 volume.check_is_primary()?;
             }
+            if matches!(snapshot.origin, SnapshotOrigin::Mirror(other) if volume.mirrors.with(other).is_none()) {
+                return Err(MirrorRefusal::Missing(volume.name.clone()).into());
+            }
             check_name(&snapshot, volume, limit)?;
             check_new(volume, &snapshot)?;
             volume.snapshots.last = snapshot.number;

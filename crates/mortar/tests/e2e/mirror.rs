@@ -209,7 +209,8 @@ fn mail_fails_over_and_back() -> Result<()> {
     kolab.ok(&format!("umount {SPOOL}"))?;
     cluster::mount_with(&lab, "kolab", SPOOL, "acl")?;
     cyrus::start_again(kolab)?;
-    verify(&lab, "first").and(verify(&lab, "second"))?;
+    verify(&lab, "first")?;
+    verify(&lab, "second")?;
     cyrus::stop(kolab)?;
     let unsent = gfs1.ok("mortar snapshot list imap0 | grep -o 'unsent-[^ ]*'")?;
     gfs1.ok(&format!("mortar snapshot activate {unsent}"))?;
@@ -228,4 +229,43 @@ fn cyrus_goes_on_at_the_second_site_and_comes_back() {
     if needs::met("cyrus_goes_on_at_the_second_site_and_comes_back", &mail::needs()) {
         cluster::must(mail_fails_over_and_back());
     }
+}
+
+#[test]
+fn a_site_that_a_transfer_has_filled_is_promoted() {
+    run("a_site_that_a_transfer_has_filled_is_promoted", || {
+        let lab = two_sites()?;
+        let (gfs1, gfs2, kolab) = (lab.host("gfs1"), lab.host("gfs2"), lab.host("kolab"));
+        kolab.ok(&format!("head -c 30M /dev/urandom >{SPOOL}/old"))?;
+        gfs1.ok(&format!("{OF_IMAP0} create && {OF_IMAP0} config interval 1h && {OF_IMAP0} start"))?;
+        in_step(&lab)?;
+        let whole = described(&lab, SPOOL)?;
+        gfs2.ok("mortar volume set copy storage.reserve 4")?;
+        gfs2.ok("fallocate -l $(($(stat -f -c '(%f - %b / 25) * %S' /srv/gfs) - 10000000)) /srv/gfs/full")?;
+        kolab.ok(&format!("rm {SPOOL}/old && head -c 60M /dev/urandom >{SPOOL}/new"))?;
+        gfs1.ok(&format!("{OF_IMAP0} config checkpoint now"))?;
+        soon(gfs1, "mortar volume geo-replication status | grep '/new: No space'")?;
+        gfs1.cut_power()?;
+        gfs2.ok(&format!("{OF_COPY} promote"))?;
+        mount_copy(&lab, COPY)?;
+        shows(&lab, COPY, &whole)
+    });
+}
+
+#[test]
+fn readers_of_a_secondary_go_on_from_snapshot_to_snapshot_while_one_of_its_bricks_is_away() {
+    run("readers_of_a_secondary_go_on_from_snapshot_to_snapshot_while_one_of_its_bricks_is_away", || {
+        let lab = two_sites()?;
+        let (gfs1, gfs2, kolab) = (lab.host("gfs1"), lab.host("gfs2"), lab.host("kolab"));
+        gfs2.ok("mortar --yes volume add-brick copy replica 3 gfs2:/srv/gfs/c force")?;
+        soon(gfs2, "test $(gluster volume heal copy info | grep -c 'entries: 0') = 3")?;
+        gfs1.ok(&format!("{OF_IMAP0} create && {OF_IMAP0} config interval 1s && {OF_IMAP0} start"))?;
+        mount_copy(&lab, COPY)?;
+        gfs2.ok("kill $(gluster volume status copy gfs2:/srv/gfs/c | awk '/^Brick/ {print $NF}')")?;
+        for round in 0..3 {
+            kolab.ok(&format!("echo {round} >{SPOOL}/now"))?;
+            soon(kolab, &format!("timeout -s KILL 5 grep {round} {COPY}/now"))?;
+        }
+        Ok(())
+    });
 }

@@ -92,7 +92,7 @@ metrics! {
     DISK_INODES_FREE = Gauge "mortar_brick_disk_inodes_free" ["volume", "brick"] "Inodes that are left.";
     LIMIT_USED = Gauge "mortar_limit_used_ratio" ["volume", "subject", "unit"]
         "How much of its hard limit a folder, user or group has used; only for the 100 fullest that are beyond their soft limits.";
-    SNAPSHOTS = Gauge "mortar_snapshots" ["volume"] "How many snapshots the volume has.";
+    SNAPSHOTS = Gauge "mortar_snapshots" ["volume"] "How many snapshots the volume has, without those of mirrors.";
     SNAPSHOT_AGE = Gauge "mortar_snapshot_age_seconds" ["volume"] "How old the volume's newest snapshot is.";
     SNAPSHOT_BYTES = Gauge "mortar_snapshot_bytes" ["volume"] "What all snapshots take of the volume's space.";
     MIRROR_LAG = Gauge "mortar_mirror_lag_seconds" ["volume", "other"] "How old the newest snapshot is that both sites of a mirror have.";

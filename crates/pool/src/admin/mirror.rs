@@ -9,7 +9,7 @@ use mortar_api::mirror::{
 use mortar_api::volume::{BrickRef, Changed};
 use mortar_api::{Error, ErrorKind};
 use mortar_logic::health::mirrors::summary;
-use mortar_logic::pool::mirror::{LiveTree, Mirror, MirrorChange, MirrorRefusal, MirrorSite, MirrorStep};
+use mortar_logic::pool::mirror::{Handover, LiveTree, Mirror, MirrorChange, MirrorRefusal, MirrorSite, MirrorStep};
 use mortar_logic::pool::{Brick, Command, Volume, check};
 use mortar_sys::clock::now_ms;
 
@@ -119,11 +119,11 @@ async fn change(
         (MirrorAction::SetCheckpoint, _) => {
             return end.steer(MirrorStep::Configure(MirrorSetting::CheckpointMs(Some(now_ms())))).await.map(|()| None);
         }
-        (MirrorAction::Promote, _) => return promote(end, volume, mirror, force).await,
+        (MirrorAction::Promote, _) => return promote(end, false, force).await,
         (MirrorAction::Demote, _) => return demote(end, mirror, false, force).await,
         (MirrorAction::FailBack, _) => return demote(end, mirror, true, force).await,
         (MirrorAction::Delete, _) if !is_primary => {
-            let note = promote(end, volume, mirror, force).await?;
+            let note = promote(end, true, force).await?;
             return end.steer(MirrorStep::Remove).await.map(|()| note);
         }
         (MirrorAction::Delete, Started | Paused) if !force => {
@@ -131,7 +131,7 @@ async fn change(
         }
         (MirrorAction::Delete, _) => {
             let note = format!(
-                "{other} stays read-only until you run there: mortar volume geo-replication {} delete",
+                "{other} keeps its part of the mirror, and as a secondary stays read-only, until you run there: mortar volume geo-replication {} delete",
                 other.volume
             );
             return end.steer(MirrorStep::Remove).await.map(|()| Some(note));
@@ -152,39 +152,52 @@ async fn change(
     end.steer(MirrorStep::SetActivity(activity)).await.map(|()| None)
 }
 
-async fn promote(end: &MirrorEnd, volume: &Volume, mirror: &Mirror, force: bool) -> Result<Option<String>, Error> {
+/// `is_deleted`: the mirror is deleted afterwards.
+async fn promote(end: &MirrorEnd, is_deleted: bool, force: bool) -> Result<Option<String>, Error> {
+    let (volume, mirror) = end.read()?;
     let (name, other) = (&volume.name, mirror.remote());
+    let is_partial = mirror.tree == LiveTree::HalfWritten && volume.shown_snapshot().is_none();
     if mirror.role == MirrorRole::Secondary && !force {
-        if mirror.tree == LiveTree::HalfWritten && volume.shown_snapshot().is_none() {
-            return Err(conflict(format!("{name} has only a part of its first copy. To use that, add 'force'.")));
-        }
-        let standing = end.greet(None).await.map(|greeted| greeted.greeting.standing);
-        if standing.is_ok_and(|it| it.role != MirrorRole::Secondary && it.activity == MirrorActivity::Started) {
-            return Err(conflict(format!(
+        let why = match end.greet(None).await.map(|greeted| greeted.greeting.standing) {
+            _ if is_partial => Some(format!("{name} has only a part of its first copy. To use that, add 'force'.")),
+            Ok(it) if it.role == MirrorRole::Secondary || it.activity != MirrorActivity::Started => None,
+            Ok(_) if is_deleted => {
+                Some(format!("The primary {other} still sends. Stop the mirror there, or add 'force'."))
+            }
+            Ok(_) => Some(format!(
                 "The primary {other} answers. To exchange the roles without a loss: mortar volume geo-replication {name} \
                  switchover. To have both sites take changes, add 'force'."
-            )));
-        }
+            )),
+            Err(_) => (mirror.handover == Some(Handover::Offered)).then(|| {
+                format!("{other} has got all changes, and may be the primary now. If it is lost, add 'force'.")
+            }),
+        };
+        why.map_or(Ok(()), |why| Err(conflict(why)))?;
     }
     end.promote().await?;
-    let is_read_only = volume.option("features.read-only").is_some_and(mortar_logic::values::is_on);
-    Ok(is_read_only
-        .then(|| format!("It is still read-only by its option: mortar volume set {name} features.read-only off")))
+    Ok(match volume.option("features.read-only").is_some_and(mortar_logic::values::is_on) {
+        _ if is_partial => {
+            Some("It has only a part of the first copy: files are missing, and others are incomplete.".to_owned())
+        }
+        true => Some(format!("It is still read-only by its option: mortar volume set {name} features.read-only off")),
+        false => None,
+    })
 }
 
 async fn demote(end: &MirrorEnd, mirror: &Mirror, wants_handover: bool, force: bool) -> Result<Option<String>, Error> {
-    if mirror.role != MirrorRole::Secondary && !force {
-        let (other, standing) = (mirror.remote(), end.greet(None).await?.greeting.standing);
-        if standing.role != MirrorRole::Primary {
+    let (other, was_primary, mut term) = (mirror.remote(), mirror.role != MirrorRole::Secondary, mirror.term);
+    if wants_handover || was_primary && !force {
+        let standing = end.greet(None).await?.greeting.standing;
+        if was_primary && !force && standing.role != MirrorRole::Primary {
             let why = "To exchange the roles, run 'switchover' there.";
             return Err(conflict(format!("{other} has not been promoted, so this site stays the primary. {why}")));
         }
-        if standing.term < mirror.term {
+        if was_primary && !force && standing.term < mirror.term {
             let why = "To give its changes up all the same, add 'force'.";
             return Err(conflict(format!("This site was promoted later than {other}. Run the command there. {why}")));
         }
+        term = standing.term;
     }
-    end.steer(MirrorStep::Demote { wants_handover }).await?;
-    let kept = format!("What {} has not got is kept here as a snapshot unsent-{}_GMT-…", mirror.remote(), end.volume);
-    Ok((mirror.role != MirrorRole::Secondary).then_some(kept))
+    end.steer(MirrorStep::Demote { wants_handover, term }).await?;
+    Ok(was_primary.then(|| format!("What {other} has not got is kept here as a snapshot unsent-{}_GMT-…", end.volume)))
 }

@@ -26,7 +26,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const GREET_EVERY: Duration = Duration::from_secs(1);
 /// The pause after a failure doubles up to this, if each attempt takes a new snapshot.
 const PAUSE_LONGEST: Duration = Duration::from_secs(30);
-const DISKS_EVERY: Duration = Duration::from_secs(10);
+const DISKS_EVERY: Duration = Duration::from_secs(3);
 
 /// Runs until dropped.
 pub(crate) async fn keep(mortard: Arc<Mortard>) {
@@ -92,6 +92,10 @@ impl MirrorKeeper {
                 }
                 (work.failure, work.running) = (failure.clone(), None);
             });
+            // A handover that fails must not leave both sites read-only. If this fails too, so does the next round.
+            if failure.is_some() && self.end.read().is_ok_and(|(_, mirror)| mirror.role == MirrorRole::Yielding) {
+                let _ = self.end.steer(MirrorStep::EndPromotion).await;
+            }
             if !matches!(round, Some(Ok(_))) && disks_seen.elapsed() > DISKS_EVERY {
                 disks_seen = Instant::now();
                 // It is tried again, and the disk has a finding of its own.
@@ -114,6 +118,9 @@ impl MirrorKeeper {
             _ if !mirror.calls() => return Ok(false),
             MirrorDuty::Rest => return Ok(false),
             MirrorDuty::Hindered(why) => return Err(Error::new(ErrorKind::Conflict, why.text(&volume.name, &mirror))),
+            MirrorDuty::GiveUp => {
+                end.steer(MirrorStep::Demote { wants_handover: false, term: greeted.greeting.standing.term }).await?;
+            }
             MirrorDuty::BecomePrimary => end.promote().await?,
             MirrorDuty::Yield => {
                 let held = snapshots::holdings(&end.node, &volume).await;

@@ -20,7 +20,7 @@ impl MirrorEnd {
         let promoting = async move {
             end.undo_transfer().await.map_err(|error| {
                 let why = error.message.trim_end_matches('.');
-                Error::new(error.kind, format!("The promotion has ended half-way: {why}. Mend that, and run it again."))
+                Error::new(error.kind, format!("The promotion has ended half-way: {why}. Mend that, and run it again. It needs room for what the last transfer has overwritten."))
             })?;
             end.steer(MirrorStep::EndPromotion).await
         };
@@ -34,6 +34,8 @@ impl MirrorEnd {
         let Some(whole) = volume.shown_snapshot().filter(|_| mirror.tree == LiveTree::HalfWritten) else {
             return Ok(());
         };
+        // The transfer may have filled the disks.
+        self.expire(|id| id != whole.id).await?;
         let diff = Some(self.changes_until_now(whole.id).await?);
         let snapshot = connect::to_snapshot(&self.node, &volume, whole).await?;
         let (volume, [from, to]) = (connect::as_restorer(&self.node, &volume).await?, ["/", "/"].map(str::to_owned));

@@ -120,12 +120,13 @@ impl Incoming {
         let (volume, _) = end.read()?;
         let offered = self.offer.older.iter().chain([&synced.id]).copied();
         let base = offered.rev().find(|id| volume.snapshots.by_id(*id).is_some());
-        let of_volume = self.own_changes(base).await?;
         let of_snapshot = match base.filter(|base| *base != synced.id) {
             Some(base) => self.relay.ask(LinkQuestion::ChangesSince(base)).await.map_err(Error::internal)?,
             None => VolumeDiff::default(),
         };
         let graph = connect::as_restorer(&end.node, &volume).await?;
+        // Last, because each attempt that ends before the next step keeps the same changes again.
+        let of_volume = self.own_changes(base).await?;
         end.steer(MirrorStep::Begin { transfer }).await?;
         let (snapshot, progress) = (Arc::clone(&self.relay) as _, Arc::clone(&self.progress));
         let divergence = of_volume.map(|of_volume| Divergence { of_snapshot, of_volume });

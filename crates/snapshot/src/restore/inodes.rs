@@ -149,7 +149,7 @@ impl Copier<'_> {
     /// Writes what differs, and so leaves holes. Returns the end of the last write.
     async fn copy(self, from: Gfid, to: Written, mut chunks: FileChunks) -> Result<u64, Errno> {
         let (mut written_end, mut at_once, mut left) = (0, 2, chunks.bytes_left());
-        self.progress.lock().bytes_left += left;
+        self.count_left(left, 0);
         while left > 0 {
             let copy = |chunk: Range<u64>| async move { Ok((chunk.start, self.copy_chunk(from, to, chunk).await?)) };
             let copied: Result<Vec<_>, Errno> = all(chunks.by_ref().take(at_once).map(copy).collect()).await;
@@ -159,7 +159,7 @@ impl Copier<'_> {
             let unskipped = chunks.bytes_left();
             chunks.skip_to(hole_end.unwrap_or(0));
             left = chunks.bytes_left();
-            self.progress.lock().bytes_left -= unskipped - left;
+            self.count_left(0, unskipped - left);
             // Chunks in a hole are read for nothing.
             at_once = if left < unskipped { 2 } else { (2 * at_once).min(CHUNKS_AT_ONCE) };
         }
@@ -197,10 +197,15 @@ impl Copier<'_> {
             let own = if to.is_new { u64::MAX } else { self.new.hole_end(to.gfid, to.fd, end).await };
             copied.hole_end = Some(own.min(hole_end));
         }
-        let mut progress = self.progress.lock();
-        progress.bytes_compared += end - start;
-        progress.bytes_left -= end - start;
+        self.progress.lock().bytes_compared += end - start;
+        self.count_left(0, end - start);
         Ok(copied)
+    }
+
+    /// Sparse files may have exabytes each.
+    fn count_left(self, more: u64, less: u64) {
+        let left = &mut self.progress.lock().bytes_left;
+        *left = left.saturating_add(more).saturating_sub(less);
     }
 
     pub(super) async fn set_attributes(self, old: &Iatt, gfid: Gfid) -> Result<(), Errno> {

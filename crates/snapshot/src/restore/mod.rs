@@ -106,6 +106,7 @@ struct Restorer<'a> {
     must_search: bool,
     /// Held while a directory that was searched for is moved.
     moving: tokio::sync::Mutex<()>,
+    /// What is removed at the end, with its path.
     aside: Mutex<Vec<(Name, Vec<u8>)>>,
     /// For each file with several names that is done, its inode in the volume.
     linked: Mutex<HashMap<Gfid, Arc<OnceCell<Gfid>>>>,
@@ -308,14 +309,16 @@ impl<'a> Restorer<'a> {
         let (Copier { old, new, .. }, path) = (self.copier, below(&dir.path, name));
         let (former, place) = ((dir.old.gfid, name.clone()), (dir.new, name.clone()));
         let (wanted, there) = futures::try_join!(old.find(&former), new.find(&place)).map_err(at(&path))?;
-        let is_needed = |inode: &Iatt| self.must_search || self.guide.place(inode.gfid).is_some();
+        let is_needed = |inode: &Iatt| self.guide.place(inode.gfid).is_some();
         let serves = |there: &Iatt, wanted: &Iatt| {
             let stands_in = there.is_dir() && wanted.is_dir() && !is_needed(there) && !is_needed(wanted);
             there.gfid == wanted.gfid || stands_in && !self.copier.keeps_gfids
         };
         let kept = there.filter(|there| wanted.is_some_and(|wanted| serves(there, &wanted)));
         match there.filter(|_| kept.is_none()) {
-            Some(there) if there.is_dir() || is_needed(&there) => {
+            // A transfer removes nothing before its end. A snapshot keeps the room anyway, and to undo it would take more.
+            Some(_) if self.copier.keeps_gfids && wanted.is_none() => self.aside.lock().push((place, path)),
+            Some(there) if there.is_dir() || is_needed(&there) || self.copier.keeps_gfids => {
                 let aside = (dir.new, Bytes::from(format!("{ASIDE_PREFIX}{}", Gfid::random())));
                 new.rename(&place, &aside).await.map_err(at(&path))?;
                 self.guide.moved(there.gfid, aside.clone());

@@ -71,8 +71,9 @@ pub(super) struct FileChunks {
 impl FileChunks {
     pub(super) fn of(ranges: Vec<Range<u64>>, size: u64) -> Self {
         let page = PAGE_BYTES as u64;
-        let whole_pages =
-            |it: Range<u64>| it.start - it.start % page..it.end.min(size).next_multiple_of(page).min(size);
+        let whole_pages = |it: Range<u64>| {
+            it.start - it.start % page..it.end.checked_next_multiple_of(page).map_or(size, |end| end.min(size))
+        };
         let mut ranges: Vec<_> = ranges.into_iter().filter(|it| it.start < it.end.min(size)).map(whole_pages).collect();
         ranges.sort_unstable_by_key(|range| range.start);
         ranges.dedup_by(|later, first| {

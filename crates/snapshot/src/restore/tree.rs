@@ -1,10 +1,11 @@
 //! The calls of a restore on a graph, as root.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use mortar_client::path;
+use mortar_client::{BrickClient, path};
 use mortar_logic::snapshot::past::is_application_xattr;
 use mortar_types::fop::{
     Fsyncdir, Getxattr, Link, Lookup, Opendir, Read, Readdir, Releasedir, Rename, Rmdir, Seek, SeekWhat, Unlink,
@@ -50,7 +51,7 @@ impl<'a> Tree<'a> {
             .stat)
     }
 
-    /// Repeats `asking` until no brick has come or gone meanwhile. Distribute takes the names of a replica set that is
+    /// Repeats `asking` until no brick has gone meanwhile. Distribute takes the names of a replica set that is
     /// away for absent, and a copy would lose them. ENOTCONN: a set is away.
     async fn of_all_sets<T, F>(self, asking: impl Fn() -> F) -> Result<T, Errno>
     where
@@ -59,14 +60,16 @@ impl<'a> Tree<'a> {
         let (bricks, sets) = (self.graph.bricks(), self.graph.sets());
         let copies = sets.first().map_or(1, |set| set.bricks.len());
         loop {
-            let states: Vec<_> = bricks.iter().map(|brick| brick.state()).collect();
-            let are_up = || bricks.iter().map(|brick| brick.is_connected()).collect::<Vec<_>>();
-            let were_up = are_up();
-            if !were_up.chunks(copies).all(|set| set.contains(&true)) || !sets.iter().all(|set| set.layer.is_up()) {
+            let watched = |brick: &Arc<BrickClient>| Some(brick.state()).filter(|_| brick.is_connected());
+            let up: Vec<_> = bricks.iter().map(watched).collect();
+            if !up.chunks(copies).all(|set| set.iter().any(Option::is_some))
+                || !sets.iter().all(|set| set.layer.is_up())
+            {
                 return Err(Errno::ENOTCONN);
             }
             let answer = asking().await;
-            if are_up() == were_up && !states.iter().any(|state| state.has_changed().unwrap_or(false)) {
+            let mut were_up = bricks.iter().zip(&up).filter_map(|(brick, state)| Some((brick, state.as_ref()?)));
+            if were_up.all(|(brick, state)| brick.is_connected() && !state.has_changed().unwrap_or(true)) {
                 return answer;
             }
         }

@@ -95,9 +95,16 @@ impl Plan {
         &self.fresh
     }
 
-    /// Waits at most `timeout` for the new bricks. Returns true if all are up.
+    /// Waits at most `timeout` for the new bricks. Returns true if all are up, or for a snapshot one of each replica set.
     pub async fn wait_new_up(&self, timeout: Duration) -> bool {
-        wait::all_up(&self.fresh, timeout).await
+        let sets: Vec<_> = self.volfile.volumes.iter().filter(|section| Kind::of(section).is_set()).collect();
+        let needed = match super::snapshot_of(&self.volfile) {
+            Some(_) if !sets.is_empty() => {
+                sets.iter().map(|set| set.subvolumes.iter().filter_map(|it| self.bricks.get(it)).collect()).collect()
+            }
+            _ => self.fresh.iter().map(|brick| vec![brick]).collect(),
+        };
+        wait::one_of_each_up(needed, timeout).await
     }
 
     /// The sets of `before` that this plan does not reuse. Their kept locks must be released before
@@ -137,6 +144,9 @@ impl Plan {
         Ok(Graph { top, volfile, window_bytes, snapshot_directory, options, wiring, bricks, sets, layers })
     }
 }
+
+/// How long readers of a snapshot wait for more than one brick of a set. All that hold it are equal.
+const HOLDERS_SETTLE: Duration = Duration::from_millis(100);
 
 /// How long a lead locks single names after another client has locked a name.
 const LEAD_CONTENDED_FOR: Duration = Duration::from_millis(50);
@@ -240,6 +250,9 @@ impl Builder<'_> {
         if user == GraphUser::Lead {
             // Clients that lock for themselves, without the lead, are rare.
             options.contended_for_max = LEAD_CONTENDED_FOR;
+        }
+        if super::snapshot_of(&self.plan.volfile).is_some() {
+            options.settle = HOLDERS_SETTLE;
         }
         let pool = options.witness.then(|| self.witness(section, &options)).transpose()?;
         let children: Vec<_> = below.iter().map(|child| Arc::clone(&child.fops)).collect();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::select_all;
+use futures::future::{join_all, select_all, select_ok};
 use mortar_client::{BrickClient, ConnectError, ConnectionState};
 use mortar_types::Fops as _;
 
@@ -55,13 +55,14 @@ impl Graph {
     }
 }
 
-/// Waits at most `timeout` for all `bricks`. Returns true if all came up.
-pub(super) async fn all_up(bricks: &[Arc<BrickClient>], timeout: Duration) -> bool {
-    let each = bricks.iter().map(|brick| {
+/// Waits at most `timeout` for one brick of each group, none of which is empty. Returns true if they came up.
+pub(super) async fn one_of_each_up(groups: Vec<Vec<&Arc<BrickClient>>>, timeout: Duration) -> bool {
+    let up = |brick: &Arc<BrickClient>| {
         let mut state = brick.state();
-        async move { state.wait_for(|state| *state == ConnectionState::Up).await.is_ok() }
-    });
-    tokio::time::timeout(timeout, futures::future::join_all(each)).await.is_ok_and(|up| !up.contains(&false))
+        Box::pin(async move { state.wait_for(|state| *state == ConnectionState::Up).await.map(drop) })
+    };
+    let each: Vec<_> = groups.into_iter().map(|group| select_ok(group.into_iter().map(up))).collect();
+    tokio::time::timeout(timeout, join_all(each)).await.is_ok_and(|up| up.iter().all(Result::is_ok))
 }
 
 fn error_of(state: &ConnectionState) -> Option<ConnectError> {

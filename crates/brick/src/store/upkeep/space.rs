@@ -65,8 +65,10 @@ impl Room {
 
     fn is_full(&self) -> bool {
         let mut last = self.last.lock();
+        // A mirror must leave the reserve, however fast it writes: a promotion needs a snapshot.
+        let is_closed = self.tree.settings.get().snapshots.is_closed;
         match *last {
-            Some((when, full)) if when.elapsed() < CHECK_INTERVAL => full,
+            Some((when, full)) if when.elapsed() < CHECK_INTERVAL && !is_closed => full,
             _ => {
                 // An unreadable file system is not a full one; the fop itself will say what is wrong.
                 let full = file::statvfs(self.tree.root.as_fd())

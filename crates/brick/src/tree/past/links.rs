@@ -61,8 +61,10 @@ impl LinkFinder {
             for name in moment.names(parent)? {
                 let Some(gfid) = moment.target(parent, &name)? else { continue };
                 let links = index.entry(gfid).or_default();
+                let is_new_dir =
+                    links.is_empty() && moment.inode_at(parent, &name, gfid)?.is_some_and(|it| it.is_dir());
                 links.push(HardLink { parent, name });
-                left.extend((links.len() == 1 && moment.inode(gfid)?.is_some_and(|it| it.is_dir())).then_some(gfid));
+                left.extend(is_new_dir.then_some(gfid));
             }
         }
         Ok(self.walked.get_or_insert(index))

@@ -71,6 +71,19 @@ impl Moment<'_> {
         })
     }
 
+    /// As [`Self::inode`], for the inode that a name has led to. GlusterFS leaves some without a handle, until a lookup.
+    pub(crate) fn inode_at(self, parent: Gfid, name: &[u8], gfid: Gfid) -> Result<Former<InodeRecord>> {
+        let repair_handle = || {
+            let (parent, name) = (self.tree.parent(parent)?, EntryName::new(name.to_vec()).map_err(|_| Errno::EINVAL)?);
+            let _entries = parent.inode.read_entries();
+            self.tree.handles().identify(&parent, &name, &parent.at(&name).stat()?, None)
+        };
+        match self.inode(gfid)? {
+            None if repair_handle().is_ok() => self.inode(gfid),
+            found => Ok(found),
+        }
+    }
+
     /// What a name in a directory led to. An inode without a gfid is in no snapshot.
     pub(crate) fn name(self, parent: Gfid, name: &EntryName) -> Result<Former<Gfid>> {
         self.with(parent, |history| {

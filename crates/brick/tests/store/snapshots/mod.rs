@@ -391,6 +391,18 @@ fn a_view_waits_for_the_slow_rename_of_a_directory() {
 }
 
 #[test]
+fn a_snapshot_has_the_inodes_that_were_left_without_handles() {
+    let Some(brick) = brick() else { return };
+    let (dir, mut album) = (brick.mkdir(Gfid::ROOT, "dir").unwrap(), Album::default());
+    let handles = [dir, brick.create(dir, "file", b"text").unwrap()].map(|gfid| brick.handle(gfid));
+    album.take(&brick);
+    album.check(&brick.reopened_as(|root| {
+        handles.iter().for_each(|handle| std::fs::remove_file(handle).unwrap());
+        album.options(root)
+    }));
+}
+
+#[test]
 fn deleting_a_snapshot_frees_what_no_other_has() {
     let Some(brick) = brick() else { return };
     let (mut album, mebibyte) = (Album::default(), vec![1; 1 << 20]);
