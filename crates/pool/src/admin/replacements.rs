@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mortar_api::spares::FailedReplacement;
+use mortar_api::spares::{FailedReplacement, Loss};
+use mortar_api::status::BrickReport;
 use mortar_api::{Error, ErrorKind};
 use mortar_logic::health::replacement::{LostBrick, Waited, lost_bricks};
 use mortar_logic::pool::change::{ReplaceBrick, Reset, StartTask, Steer};
@@ -120,7 +121,7 @@ async fn replace(mortard: &Arc<Mortard>, lost: &LostBrick<'_>, spare: &Spare) ->
         let is_chosen = |it: &LostBrick| it.spare(&observed) == Ok(&spare) && spare.brick_for(it.volume) == to;
         let Some(lost) = lost_bricks(&observed).into_iter().find(is_meant).filter(is_chosen) else { return Ok(false) };
         let good = lost.good_copies(&observed).unwrap_or_default();
-        check_copies(node, &lost, &good.into_iter().map(|(brick, _)| brick).collect::<Vec<_>>()).await?;
+        check_copies(node, &lost, &good).await?;
         let force = spare.force || folders::is_prepared(node, lost.volume, &to).await?;
         // An attempt that is sure to fail must not restart a rebalance.
         let setup = BrickSetup::of(&view.state, lost.volume.id, force, std::slice::from_ref(&to));
@@ -132,11 +133,17 @@ async fn replace(mortard: &Arc<Mortard>, lost: &LostBrick<'_>, spare: &Spare) ->
 }
 
 /// Goes beyond `replace-brick`: if the other bricks accuse each other, only the lost one may have all of a file's changes.
-async fn check_copies(node: &Node, lost: &LostBrick<'_>, good: &[&Brick]) -> Result<(), Error> {
+async fn check_copies(node: &Node, lost: &LostBrick<'_>, good: &[(&Brick, &BrickReport)]) -> Result<(), Error> {
     let others: Vec<&Brick> = lost.others().map(|(_, other)| other).collect();
     let behind = may_be_behind(node, lost.volume, &others).await;
-    if good.iter().all(|copy| behind.contains(&copy.brick_id)) {
+    if good.iter().all(|(copy, _)| behind.contains(&copy.brick_id)) {
         let why = "It may have the only good copy, because none of the other bricks is known to have every change.";
+        return Err(Error::new(ErrorKind::Conflict, why));
+    }
+    // A change that misses one of the others has its quorum only with the lost brick.
+    let is_written = good.iter().any(|(_, report)| report.rates.written_bytes_per_s > 0.0);
+    if lost.loss == Loss::Host && is_written && good.iter().any(|(copy, _)| behind.contains(&copy.brick_id)) {
+        let why = "Clients may still write to it, because another brick of its replica set misses changes.";
         return Err(Error::new(ErrorKind::Conflict, why));
     }
     let departure = Departure { volume: lost.volume, bricks: &[lost.brick().named()], accept_loss: false };
