@@ -23,7 +23,10 @@ fn two_sites() -> Result<Lab> {
     volume(&lab, "set imap0 features.shard on features.shard-block-size 4MB")?;
     volume(&lab, "start imap0")?;
     lab.host("gfs2").ok("mortar volume create copy replica 2 gfs2:/srv/gfs/{a,b} force && mortar volume start copy")?;
-    cluster::mount_with(&lab, "kolab", SPOOL, "acl").map(|()| lab)
+    cluster::mount_with(&lab, "kolab", SPOOL, "acl")?;
+    // The first shard makes a hidden directory, which moves the root's time on the bricks alone.
+    lab.host("kolab").ok(&format!("cd {SPOOL} && head -c 5M /dev/urandom >first && sync first && rm first"))?;
+    Ok(lab)
 }
 
 fn mount_copy(lab: &Lab, place: &str) -> Result<()> {
