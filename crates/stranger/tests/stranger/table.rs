@@ -45,7 +45,8 @@ fn holds_on(mut line: Line, rows: &[Row]) {
     }
     let listed = line.call(Procedure::new(DUMP.number, DUMP.version, dump::DUMP), &[0; 8]).unwrap().1;
     let programs = DumpReply::decode(listed).unwrap().programs;
-    assert!(programs.len() >= 3, "{programs:?}");
+    let in_table: std::collections::BTreeSet<_> = rows.iter().map(|row| row.procedure.program).collect();
+    assert_eq!(programs.len(), in_table.len(), "{programs:?}");
     for program in programs {
         let procedure = |number| Procedure::new(program.number as u32, program.version as u32, number);
         for procedure in (0..PROCEDURES).map(procedure).filter(|it| rows.iter().all(|row| row.procedure != *it)) {
